@@ -162,8 +162,9 @@ fn exec(call: &mut Invocation<'_>) -> PlanResult {
         return Err("EXECABORT Transaction discarded because of previous errors.".into());
     }
     if call.state.watched.has_failed {
+        // A program that has given up at the error of WATCH doesn't check a later EXEC for nil.
         call.state.watched.clear();
-        return call.reply(|out| out.null_array());
+        return Err("EXECABORT Transaction discarded because of: an earlier WATCH failed".into());
     }
 
     // The group checks the permissions for MULTI and EXEC too. Each has 0 commands in the batch.

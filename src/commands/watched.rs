@@ -1,6 +1,6 @@
 //! The keys that a connection watches.
 //!
-//! If WATCH fails, the next EXEC returns nil, unless UNWATCH, RESET or the DISCARD of a transaction
+//! If WATCH fails, the next EXEC fails too, unless UNWATCH, RESET or the DISCARD of a transaction
 //! comes first. MOVED doesn't have this effect, because the client starts over at the other node.
 
 use std::collections::BTreeMap;

@@ -305,15 +305,17 @@ impl Fsm {
         let now_ms = self.log_time_ms.saturating_sub(self.store.grace_ms);
         self.last_expired_count = self.store.remove_due(now_ms, MAX_EXPIRED_PER_ENTRY);
         let version = self.version_at(self.applied + 1);
-        let members = self.store.remove_due_members(now_ms, version, MAX_EXPIRED_PER_ENTRY);
+        let members =
+            self.store.remove_due_members(now_ms, version, MAX_EXPIRED_PER_ENTRY, self.format);
         self.last_expired_members = members;
+        let ids = self.store.remove_due_ids(now_ms, MAX_EXPIRED_PER_ENTRY, self.format);
         self.last_evicted_scripts = 0;
 
         // This comes only now, because the client of the entry hasn't caused these removals.
         if let writer @ Some(_) = self.store.writer {
             self.store.events.emit(|| Event::Writer(writer));
         }
-        self.last_work_bytes = (self.last_expired_count + members) * COMMAND_COST_BYTES;
+        self.last_work_bytes = (self.last_expired_count + members + ids) * COMMAND_COST_BYTES;
 
         self.sessions.remove_idle(self.log_time_ms, MAX_EXPIRED_PER_ENTRY, &self.limits.sessions);
     }

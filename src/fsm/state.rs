@@ -188,6 +188,14 @@ impl Fsm {
         self.store.next_deadline_ms().map(|ms| ms.saturating_add(self.store.grace_ms))
     }
 
+    /// The earliest log time at which an entry has something to remove. That includes the idempotent ids
+    /// of streams, whose removal no read waits for.
+    pub fn next_removal_ms(&self) -> Option<u64> {
+        let of_ids =
+            self.store.next_id_deadline_ms().map(|ms| ms.saturating_add(self.store.grace_ms));
+        of_ids.into_iter().chain(self.next_deadline_ms()).min()
+    }
+
     /// Returns a random key with its database, if both `numbers` are random. With `is_volatile`,
     /// only keys with an expiry time are considered. All keys are about equally likely.
     pub fn choose(&self, numbers: [u64; 2], is_volatile: bool) -> Option<(u8, item::Item<'_>)> {
@@ -223,8 +231,10 @@ impl Fsm {
     /// estimate if many collections have expired members.
     pub(crate) fn entries_to_expire(&self, at_ms: u64) -> usize {
         let now_ms = at_ms.saturating_sub(self.store.grace_ms);
-        let due = self.store.count_due_keys(now_ms).max(self.store.estimate_due_members(now_ms));
-        due.div_ceil(MAX_EXPIRED_PER_ENTRY)
+        let keys = self.store.count_due_keys(now_ms);
+        let members = self.store.estimate_due_members(now_ms);
+        let ids = self.store.estimate_due_ids(now_ms);
+        keys.max(members).max(ids).div_ceil(MAX_EXPIRED_PER_ENTRY)
     }
 
     /// The hash of a key's name, with the cluster's secret.

@@ -27,6 +27,9 @@ pub struct Directory {
     pub dismisses_clients: bool,
     /// The voters that the node names in place of a master, if it has long had no leader.
     pub stand_ins: Vec<u128>,
+    /// The stand-in to which the node sends the clients of its cluster port. It is out of touch with
+    /// this node, so it doesn't send them back for the same reason.
+    pub cluster_stand_in: Option<u128>,
     /// The number of answers that have named a stand-in. Successive directories share it.
     pub stand_in_answers: Arc<AtomicUsize>,
 }
@@ -72,9 +75,11 @@ impl Directory {
     /// The host and the port of this node's master, if this node is a replica at its usual port or at
     /// its cluster port.
     pub fn master_at(&self, is_cluster_port: bool) -> Option<(&str, u32)> {
-        // As in CLUSTER NODES, it is the leader, or else the first voter that has such a port.
+        // As in CLUSTER NODES, it is the leader or a stand-in, or else the first voter with such a port.
         let with_port = self.voters().filter(|voter| is_cluster_port && voter.cluster_port > 0);
-        if let Some(master) = with_port.min_by_key(|voter| !voter.is_leader) {
+        let is_master =
+            |voter: &Listed| voter.is_leader || Some(voter.node) == self.cluster_stand_in;
+        if let Some(master) = with_port.min_by_key(|voter| !is_master(voter)) {
             let (host, _) = host_and_port(&master.address);
             return (!master.is_own).then_some((host, master.cluster_port));
         }

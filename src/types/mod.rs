@@ -131,7 +131,9 @@ pub use call::Call;
 #[cfg(feature = "server")]
 pub use encodings::encoding_of;
 #[cfg(feature = "server")]
-pub(crate) use stream::FIELD_NAMES_BYTES;
+pub(crate) use stream::{
+    FIELD_NAMES_BYTES, count_expired_ids, first_id_expiry_ms, forget_expired_ids,
+};
 #[cfg(feature = "server")]
 pub(crate) use {
     hash::put_shifted as put_shifted_field, stream::put_shifted as put_shifted_stream_row,

@@ -46,9 +46,11 @@ use crate::util::format::{Format, Stored};
 #[cfg(feature = "server")]
 pub(crate) use field_names::FIELD_NAMES_BYTES;
 pub(super) use producers::ProducerSettings;
-#[cfg(feature = "server")]
-pub(crate) use producers::put_shifted;
 use producers::{Message, Naming};
+#[cfg(feature = "server")]
+pub(crate) use producers::{
+    count_expired_ids, first_id_expiry_ms, forget_expired_ids, put_shifted,
+};
 use removal::{Policy, Removal};
 
 commands! {
@@ -402,7 +404,7 @@ fn xadd(args: &Args, data: &mut Data) -> Outcome {
     Counters { last: id, added: counters.added.saturating_add(1), ..counters }.save(stream);
     StreamEntry::insert(stream, id, fields, format);
     trim.apply(stream);
-    producers::forget_some_expired(stream, now_ms);
+    producers::forget_expired_ids(stream, now_ms, producers::FORGOTTEN_PER_ADD);
     if let Some(message) = message {
         message.record(stream, id, now_ms);
     }

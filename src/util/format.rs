@@ -282,6 +282,11 @@ table! {
         SharedFieldNames = V7,
         /// The head of a snapshot has the charge of the keys, and the limit for their weight.
         Charges = V7,
+
+        // Version 0.10 has added these.
+        /// The record of a stream has the expiry time of its oldest idempotent id, and any entry removes
+        /// expired ids.
+        ExpiringIds = V8,
     }
 }
 

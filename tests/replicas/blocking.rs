@@ -141,7 +141,7 @@ fn a_waiter_gets_its_element_whenever_the_leader_fails() {
 
 #[test]
 fn a_timeout_and_an_unblock_wait_for_the_outcome_of_an_attempt() {
-    for (stuck_ms, reply) in [(200, "q x"), (4000, "unknown")] {
+    for (stuck_ms, reply) in [(200, "q x"), (4000, "q x"), (14_000, "unknown")] {
         let (mut cluster, nodes @ [_, follower, _]) = three();
         let waiter = block(&mut cluster, follower, "BLPOP q 0.05");
         run(&mut cluster, "RPUSH q x");
@@ -430,5 +430,48 @@ fn a_blocked_claim_gets_a_released_entry_at_its_next_look() {
         assert_eq!(run(&mut cluster, "XNACK s g FAIL IDS 1 1"), "1");
         assert!(told(&mut cluster, waiter).starts_with("s 1-0 f v"));
         assert!(cluster.now_ms - released_ms < 250);
+    }
+}
+
+/// Pauses both followers while a pop is in flight at this role, and returns the pop.
+fn pop_in_a_stall(role: usize) -> (Cluster, Asked) {
+    let (mut cluster, nodes) = three();
+    run(&mut cluster, "RPUSH q x");
+    cluster.paused.extend(nodes.into_iter().filter(|&node| node != nodes[role]));
+    let pop = send(&mut cluster, nodes[role], "BRPOP q 1");
+    cluster.run_ms(5000);
+    assert_eq!(cluster.reply(pop), None, "role {role}");
+    (cluster, pop)
+}
+
+#[test]
+fn a_pop_in_flight_survives_a_stall_of_the_other_nodes() {
+    for role in [0, 1] {
+        let (mut cluster, pop) = pop_in_a_stall(role);
+        cluster.paused.clear();
+        let told = told(&mut cluster, pop);
+
+        // A pop that has had no effect ends with its connection, and leaves the element.
+        let left = run(&mut cluster, "LLEN q");
+        assert!(
+            matches!((&told[..], &left[..]), ("q x", "0") | ("no_leader", "1")),
+            "{told}, {left}"
+        );
+    }
+}
+
+#[test]
+fn a_pop_in_flight_ends_when_its_client_hangs_up_or_after_thirteen_seconds() {
+    for role in [0, 1] {
+        let (mut cluster, pop) = pop_in_a_stall(role);
+        hang_up(&mut cluster, pop);
+        cluster.run_ms(800);
+        assert!(matches!(cluster.reply(pop), Some(Reply::Error(ErrorKind::Unknown, _))));
+
+        let (mut cluster, pop) = pop_in_a_stall(role);
+        cluster.run_ms(7900);
+        assert_eq!(cluster.reply(pop), None);
+        cluster.run_ms(200);
+        assert!(matches!(cluster.reply(pop), Some(Reply::Error(ErrorKind::Unknown, _))));
     }
 }

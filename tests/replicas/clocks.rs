@@ -7,7 +7,7 @@ use raftcache::raft::NodeId;
 use raftcache::replica::group::Input;
 use raftcache::replica::lifecycle::decision::Holdings;
 use raftcache::request::{
-    Answer, Command, Condition, Expiry, Key, Operation, Reply, Request, Ttl, Value,
+    Answer, Call, Command, Condition, Expiry, Key, Operation, Reply, Request, Ttl, Value,
 };
 use raftcache::server::lifecycle::handle::holdings;
 
@@ -292,10 +292,11 @@ fn a_lock_does_not_overtake_an_offset_that_had_no_room_on_the_disk() {
     set_clocks(&mut cluster, [-8000; 3]);
     cluster.run_ms(100);
     measure_disk(&mut cluster, leader, 1 << 30);
-    assert_eq!(lock_twice(&mut cluster, leader), [false, false]);
+    // The first lock arrives in the turn that proposes the offset, and the second follows that.
+    assert_eq!(lock_twice(&mut cluster, leader), [false, true]);
 
     cluster.run_ms(1000);
-    assert_eq!(lock_twice(&mut cluster, leader), [true, false]);
+    assert_eq!(lock_twice(&mut cluster, leader), [false, false], "the lock has expired early");
 }
 
 /// Otherwise absolute expiry times would pass early, although a synchronised clock says otherwise.
@@ -370,4 +371,23 @@ fn a_new_offset_is_no_write() {
     cluster.run_ms(3000);
     assert_eq!(offset_days(&cluster), 1);
     assert_eq!(holdings(cluster.nodes[&id(1)].router.group()), Some(Holdings::UnusedCluster));
+}
+
+#[test]
+fn the_offset_is_corrected_between_scripts_that_follow_each_other() {
+    let mut cluster = Cluster::with(1, |cluster| cluster.applied_bytes_per_turn = 10_000);
+    let leader = cluster.leader().unwrap();
+    assert!(is_stored(&cluster.call(leader, 1, set("started", "v"))));
+    cluster.run_ms(2500);
+
+    let source = "redis.call('INCR', 'n') for i = 1, 1e6 do end return 1";
+    let script = Request::run(Command::Call(Call::parse(0, &["EVAL", source, "0"]).unwrap()));
+    let scripts =
+        Vec::from_iter((10..16).map(|client| cluster.send(leader, client, script.clone())));
+    cluster.run_ms(2);
+    set_clocks(&mut cluster, [-8000; 3]);
+
+    assert!(matches!(cluster.wait_for(scripts[3]), Reply::Answers(_)));
+    assert_eq!(cluster.reply(scripts[5]), None, "the scripts have ended");
+    assert!(offset_ms(&cluster).abs_diff(-8000) < 100, "{}", offset_ms(&cluster));
 }

@@ -5,7 +5,7 @@ use raftcache::protocol::resp::find_declaration;
 use raftcache::raft::NodeId;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
-use raftcache::request::shards::slot_of;
+use raftcache::request::shards::{Order, Overview, result_of, slot_of};
 use raftcache::request::{
     Answer, Batch, Call, Command, Consistency, ErrorKind, Guard, Key, Reply, Request,
 };
@@ -337,7 +337,7 @@ fn a_read_after_readonly_sees_every_acknowledged_write() {
 }
 
 #[test]
-fn a_read_after_readonly_waits_for_an_election_and_fails_without_any_leader() {
+fn a_read_after_readonly_waits_for_an_election_and_is_redirected_without_any_leader() {
     let (mut cluster, [leader, follower, third]) = start();
     cluster.call(leader, CLIENT, set("k", "old"));
     cluster.run_ms(100);
@@ -357,9 +357,9 @@ fn a_read_after_readonly_waits_for_an_election_and_fails_without_any_leader() {
     assert!(matches!(cluster.reply(asked), Some(Reply::Answers(_))), "INFO needs no leader");
 
     // The client's library has sent READONLY, and its user hasn't asked for stale data.
-    cluster.run_ms(2000);
+    cluster.run_ms(3000);
     let asked = send_after_readonly(&mut cluster, follower, "k");
-    assert_eq!(error(&cluster.wait_for(asked)).0, ErrorKind::NoLeader);
+    assert!(is_moved(&cluster.wait_for(asked)));
 }
 
 #[test]
@@ -379,6 +379,47 @@ fn a_stopping_leader_redirects_for_a_moment_if_it_has_cluster_clients() {
     cluster.input(leader, Input::ConnectionClosed { connection: CLIENT });
     cluster.run_ms(1);
     [leader, follower].into_iter().for_each(|node| cluster.input(node, Input::Stop));
+    cluster.run_until("a successor", |cluster| {
+        cluster.raft(leader).leader().is_some_and(|node| node != leader)
+    });
     cluster.run_ms(1);
     assert!(!keeps(&cluster, leader) && !keeps(&cluster, follower));
+}
+
+#[test]
+fn a_leader_that_is_cut_off_redirects_a_key_whose_write_it_can_never_settle() {
+    let (mut cluster, [leader, one, another]) = start();
+    cluster.cut(leader, one);
+    cluster.cut(leader, another);
+    assert_eq!(error(&cluster.call(leader, CLIENT, increment("n"))).0, ErrorKind::Unknown);
+    cluster.run_ms(1500);
+
+    let directory = cluster.nodes[&leader].router.directory();
+    let stand_in = id(directory.cluster_stand_in.unwrap());
+    assert_eq!(cluster.call(leader, CLIENT, increment("n")), moved("n", stand_in));
+    assert_eq!(directory.master_at(true), Some((&format!("client{}", stand_in.0)[..], 5001)));
+    assert_eq!(error(&cluster.call(leader, USUAL, increment("n"))).0, ErrorKind::NoLeader);
+
+    let order = Request::from(Order::OverviewWithReplicas);
+    let Reply::Answers(answers) = cluster.call(leader, USUAL, order) else { panic!() };
+    let (overview, vitals): (Overview, Vec<(u128, u8, u64)>) = result_of(&answers).unwrap();
+    assert_eq!(overview.map.shards[0].nodes[0].id, stand_in.0);
+    assert!(vitals.iter().all(|&(node, ..)| node != stand_in.0), "it would be marked as failed");
+
+    cluster.cut_links.clear();
+    cluster.run_ms(1000);
+    assert_eq!(cluster.call(leader, CLIENT, get("n")), moved("n", cluster.leader().unwrap()));
+}
+
+/// The write may sit in a socket, and take effect after the one that the client would send elsewhere.
+#[test]
+fn a_node_that_is_cut_off_does_not_redirect_the_key_of_a_write_that_it_has_forwarded() {
+    let (mut cluster, [leader, follower, third]) = start();
+    cluster.cut(follower, leader);
+    cluster.cut(follower, third);
+    assert_eq!(error(&cluster.call(follower, USUAL, increment("n"))).0, ErrorKind::Unknown);
+    cluster.run_ms(1500);
+
+    assert!(is_moved(&cluster.call(follower, CLIENT, increment("other"))));
+    assert_eq!(error(&cluster.call(follower, CLIENT, increment("n"))).0, ErrorKind::NoLeader);
 }

@@ -291,9 +291,9 @@ fn an_empty_write_settles_a_forward_that_has_never_arrived() {
     let [leader, follower, other] = cluster.roles();
     cluster.cut_links.extend([(follower, leader), (follower, other)]);
     assert_eq!(error(&cluster.call(follower, 1, increment("n"))).0, ErrorKind::Unknown);
+    let before = cluster.raft(leader).last().index.0;
     cluster.cut_links.clear();
     cluster.run_ms(500);
-    let before = cluster.raft(leader).last().index.0;
     (0..3).for_each(|_| assert_eq!(value(&cluster.call(follower, 2, get("n"))), None));
     assert_eq!(cluster.raft(leader).last().index.0, before + 1);
 }

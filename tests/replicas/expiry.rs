@@ -4,7 +4,9 @@ use std::collections::VecDeque;
 
 use raftcache::fsm::MAX_EXPIRED_PER_ENTRY;
 use raftcache::raft::NodeId;
-use raftcache::request::{Command, Condition, EvictionPolicy, Expiry, Key, MemoryLimit, Request};
+use raftcache::request::{
+    Call, Command, Condition, EvictionPolicy, Expiry, Key, MemoryLimit, Request,
+};
 
 use crate::cluster::Cluster;
 use crate::members::settled;
@@ -113,4 +115,23 @@ fn expiry_keeps_pace_with_batched_writes_at_a_round_trip_of_50_ms() {
     let expired = cluster.nodes[&leader].router.counts().expired;
     assert!(expired > 750 * KEYS_PER_MS, "only {expired} keys were written and have expired");
     assert!(most_keys <= 200 * KEYS_PER_MS, "{most_keys} keys have piled up");
+}
+
+#[test]
+fn the_leader_ticks_for_the_expired_ids_of_an_idle_stream() {
+    let mut cluster = Cluster::new(3);
+    let leader = cluster.leader().unwrap();
+    let mut run = |line: &str| {
+        let call = Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap();
+        cluster.call(leader, 1, Request::run(Command::Call(call)));
+    };
+    run("XADD s * field value");
+    run("XCFGSET s IDMP-DURATION 1");
+    (0..100)
+        .for_each(|number| run(&format!("XADD s IDMP producer {number} MAXLEN 0 * field value")));
+
+    let bytes = |cluster: &Cluster| cluster.nodes[&leader].router.group().fsm().memory_bytes();
+    assert!(bytes(&cluster) > 10_000, "{}", bytes(&cluster));
+    cluster.run_ms(1500);
+    assert!(bytes(&cluster) < 1000, "{}", bytes(&cluster));
 }

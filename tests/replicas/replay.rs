@@ -124,6 +124,7 @@ logs! {
     larger_small_hashes,
     shared_field_names,
     weights_in_sessions,
+    expiring_ids,
 }
 
 /// A session stores neither a large reply nor the error that replaces it. So in format 1, the limit

@@ -369,3 +369,48 @@ fn a_leader_with_a_password_of_its_own_serves_and_keeps_its_leadership() {
     cluster.run_ms(5000);
     assert_eq!(cluster.leader(), Some(follower));
 }
+
+/// Stops a node, and returns the master that it names when it closes its connections.
+fn stop(cluster: &mut Cluster, node: NodeId) -> Option<NodeId> {
+    cluster.input(node, Input::Stop);
+    cluster.run_ms(1);
+    cluster.run_until("the end of the connections", |cluster| {
+        !cluster.nodes[&node].router.keeps_connections(cluster.now().time)
+    });
+    named_by(cluster, node)
+}
+
+#[test]
+fn a_master_that_stops_makes_the_leader_the_master_before_it_closes_its_connections() {
+    for is_leader in [true, false] {
+        let (mut cluster, [master, second, _]) = start();
+        if !is_leader {
+            transfer(&mut cluster, second);
+        }
+
+        let named = stop(&mut cluster, master).unwrap();
+        assert!(named != master && Some(named) == cluster.leader(), "{is_leader}: {named}");
+        cluster.run_ms(2);
+        assert_all_name(&cluster, named);
+        cluster.run_ms(500);
+        assert_all_name(&cluster, named);
+    }
+}
+
+#[test]
+fn a_stopping_leader_that_has_just_become_the_master_passes_that_on() {
+    let (mut cluster, [master, leader, third]) = start();
+    transfer(&mut cluster, leader);
+    cluster.input(leader, Input::Stop);
+    assert_eq!(stop(&mut cluster, master), Some(leader));
+    cluster.run_ms(200);
+    assert_all_name(&cluster, third);
+}
+
+#[test]
+fn a_master_without_a_successor_closes_its_connections_at_once() {
+    let mut cluster = start_with(1, |_| {});
+    let stopped_at = cluster.now_ms;
+    assert_eq!(stop(&mut cluster, id(1)), Some(id(1)));
+    assert!(cluster.now_ms <= stopped_at + 2);
+}

@@ -160,3 +160,55 @@ fn a_read_behind_a_write_of_its_pipeline_needs_no_round() {
         assert_eq!(had_round, needs_round, "a read of connection {reader}");
     }
 }
+
+/// The read of `k` would share the read index of the read before it, which precedes the write.
+#[test]
+fn a_read_behind_another_one_sees_a_write_whose_outcome_was_unknown() {
+    let (mut client, [_, follower, third]) = connect(1);
+    let run_without_entries = |client: &mut Client, millis| {
+        for _ in 0..millis {
+            client.run_ms(1);
+            client.cluster.network.retain(|(_, to, message)| {
+                let PeerMessage::Raft { envelope, .. } = message else { return true };
+                *to != follower || !matches!(envelope.message, Message::Append(_))
+            });
+        }
+    };
+
+    client.cluster.stuck_disks.insert(third);
+    client.send(&commands("SET k new", 1));
+    run_without_entries(&mut client, 3100);
+    assert!(client.take_replies().starts_with("-UNKNOWN"));
+
+    client.send(&["GET other", "GET k"].map(String::from));
+    run_without_entries(&mut client, 2 * ROUND_TRIP_MS);
+    assert_eq!(client.take_replies(), "$-1\r\n");
+
+    // The leader commits the write and settles it, before the follower has any of these entries.
+    client.cluster.stuck_disks.clear();
+    run_without_entries(&mut client, 4 * ROUND_TRIP_MS);
+    client.run_ms(2000);
+    assert_eq!(client.take_replies(), NEW);
+}
+
+#[test]
+fn reads_wait_in_the_input_again_once_a_lost_write_is_settled_without_a_read_of_its_key() {
+    let (mut client, [leader, follower, _]) = connect(1);
+    client.send(&commands("SET k new", 1));
+    for _ in 0..3100 {
+        client.run_ms(1);
+        let is_lost = |message: &PeerMessage| {
+            matches!(message, PeerMessage::Forward(_) | PeerMessage::Inquiry(_))
+        };
+        client.cluster.network.retain(|(_, _, message)| !is_lost(message));
+    }
+    assert!(client.take_replies().starts_with("-UNKNOWN"));
+    client.run_ms(1000);
+    assert_eq!(client.cluster.raft(follower).leader(), Some(leader));
+
+    let passed_on = client.passed_on;
+    client.send(&commands("GET other", 10));
+    client.run_ms(ROUND_TRIP_MS + SLACK_MS);
+    assert_eq!(client.take_replies(), "$-1\r\n".repeat(10));
+    assert_eq!(client.passed_on, passed_on, "the reads have entered the router's queues");
+}

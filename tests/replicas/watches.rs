@@ -10,7 +10,7 @@ use raftcache::request::{
 
 use crate::cluster::Cluster;
 use crate::members::settled;
-use crate::{all_agree, set, together, with_small_journals};
+use crate::{all_agree, is_stored, set, together, with_small_journals};
 
 /// The connection that watches.
 const WATCHER: u64 = 9;
@@ -239,4 +239,26 @@ fn a_node_that_has_not_served_the_watch_makes_exec_fail() {
     watch(&mut cluster, leader, "lock");
     assert!(!executes(&mut cluster, follower, "lock"));
     assert!(executes(&mut cluster, leader, "lock"));
+}
+
+#[test]
+fn a_key_that_a_long_entry_creates_and_a_later_one_deletes_makes_exec_fail() {
+    for role in [0, 1] {
+        let mut cluster = Cluster::with(3, |cluster| cluster.applied_bytes_per_turn = 1);
+        cluster.run_ms(500);
+        let roles = cluster.roles();
+        assert!(is_stored(&cluster.call(roles[0], 1, set("started", "v"))));
+        all_agree(&mut cluster);
+        watch(&mut cluster, roles[role], "lock");
+
+        let names = ["a", "b", "lock", "c", "d"];
+        let writes = Vec::from(names.map(|name| Command::set(key(name), "v")));
+        let long = cluster.send(roles[0], 1, together(writes));
+        cluster.run_until("an entry that takes several turns", |cluster| {
+            cluster.nodes[&roles[role]].router.group().fsm().is_applying()
+        });
+        cluster.wait_for(long);
+        cluster.call(roles[0], 1, delete("lock"));
+        assert!(!executes(&mut cluster, roles[role], "lock"), "role {role}");
+    }
 }

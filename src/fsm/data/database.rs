@@ -64,14 +64,15 @@ struct Share {
     /// Whether the key itself has an expiry time.
     is_volatile: bool,
     member_expiry: Option<ExpiryEntry>,
+    id_expiry: Option<ExpiryEntry>,
 }
 
 /// A database.
 ///
 /// Invariants: each item with an [end](Item::end_ms) has one entry with that time: in `expiry` if its
-/// key has an expiry time, and otherwise in `emptying`. `member_expiry` has one for each item whose
-/// members have expiry times, and `totals` covers exactly the items in `slots`. A scratch store
-/// keeps neither the indexes nor the hash.
+/// key has an expiry time, and otherwise in `emptying`. `member_expiry` has one for each hash whose
+/// fields have expiry times, and `id_expiry` for each stream whose record names that of an idempotent
+/// id. `totals` covers exactly the items in `slots`. A scratch store keeps neither the indexes nor the hash.
 #[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,
@@ -79,6 +80,7 @@ pub struct Database {
     /// The hashes that end only because all their fields expire. No `volatile-*` policy evicts them.
     emptying: ExpiryIndex,
     pub(super) member_expiry: ExpiryIndex,
+    pub(super) id_expiry: ExpiryIndex,
     pub(super) totals: Totals,
 }
 
@@ -89,14 +91,17 @@ impl Database {
             expiry: ExpiryIndex::default(),
             emptying: ExpiryIndex::default(),
             member_expiry: ExpiryIndex::default(),
+            id_expiry: ExpiryIndex::default(),
             totals: Totals::default(),
         }
     }
 
     /// Frees a part of the memory. Returns the number of freed keys, or `None` if nothing is left.
     pub(super) fn free_some(&mut self) -> Option<usize> {
-        let has_freed =
-            self.expiry.free_some() || self.emptying.free_some() || self.member_expiry.free_some();
+        let has_freed = self.expiry.free_some()
+            || self.emptying.free_some()
+            || self.member_expiry.free_some()
+            || self.id_expiry.free_some();
         if has_freed { Some(0) } else { self.slots.free_some() }
     }
 
@@ -129,12 +134,23 @@ impl Database {
         self.slots.find_due(due.key_hash, |item| item.member_deadline_ms() == due.deadline_ms)
     }
 
+    /// Finds the stream that an entry of `id_expiry` belongs to.
+    pub(super) fn find_with_due_id(&self, due: ExpiryEntry) -> Option<Item<'_>> {
+        self.slots.find_due(due.key_hash, |item| item.id_deadline_ms() == due.deadline_ms)
+    }
+
     /// Reads the share of an item, in one pass over its record.
     fn share_of(&self, db: u8, key_hash: KeyHash, found: ItemPosition) -> Share {
         let item = self.slots.get(found);
         if self.slots.hasher.is_for_scratch {
             let totals = Totals::of(item, 0);
-            return Share { totals, expiry: None, is_volatile: false, member_expiry: None };
+            return Share {
+                totals,
+                expiry: None,
+                is_volatile: false,
+                member_expiry: None,
+                id_expiry: None,
+            };
         }
 
         let entry_at =
@@ -144,6 +160,7 @@ impl Database {
             expiry: entry_at(item.end_ms()),
             is_volatile: item.deadline_ms() != NEVER,
             member_expiry: entry_at(item.member_deadline_ms()),
+            id_expiry: entry_at(item.id_deadline_ms()),
         }
     }
 
@@ -157,6 +174,9 @@ impl Database {
         if let Some(entry) = share.member_expiry {
             self.member_expiry.insert(entry);
         }
+        if let Some(entry) = share.id_expiry {
+            self.id_expiry.insert(entry);
+        }
         *self.slots.size_mut(found) += share.totals.size;
     }
 
@@ -169,6 +189,9 @@ impl Database {
         }
         if let Some(entry) = share.member_expiry {
             self.member_expiry.remove(entry);
+        }
+        if let Some(entry) = share.id_expiry {
+            self.id_expiry.remove(entry);
         }
         *self.slots.size_mut(found) -= share.totals.size;
     }

@@ -8,11 +8,13 @@
 //! ```
 //!
 //! So the record alone gives the hash, the weight and the expiry times of its key, even while a
-//! worker thread has the tree.
+//! worker thread has the tree. In a stream, the members that expire are the ids of its producers.
 
 use std::borrow::Cow;
 
 use crate::types::collection::{DEADLINES, Kind, Rows, Totals};
+use crate::types::first_id_expiry_ms;
+use crate::util::format::{Format, Stored};
 
 pub(super) const PAIR_BYTES: usize = 16;
 
@@ -29,20 +31,22 @@ impl Form {
     const TIMED: u8 = 16;
 
     /// Returns the form and the value for rows.
-    pub fn of(kind: Kind, rows: &Rows) -> (Self, Cow<'_, [u8]>) {
+    pub fn of(kind: Kind, rows: &Rows, format: Format) -> (Self, Cow<'_, [u8]>) {
         let pair = |a: u64, b: u64| [a.to_le_bytes(), b.to_le_bytes()].concat();
         let (mut bits, mut value) = match rows.flat().filter(|_| kind != Kind::String) {
             Some(leaf) => (0, Cow::Borrowed(leaf)),
             None => (Self::TREE, pair(rows.totals().hash, rows.totals().weight_bytes).into()),
         };
 
-        let timed = if kind == Kind::Hash { rows.section(DEADLINES) } else { 0..0 };
-        if !timed.is_empty() {
-            let time = |rank| rows.at(rank).map_or(u64::MAX, |row| row.name.number);
-            // The fields come first, so their number is the rank of the first expiry time.
-            let all_fields_expire = timed.len() == timed.start;
-            let end_ms = if all_fields_expire { time(timed.end - 1) } else { u64::MAX };
-            value.to_mut().extend(pair(time(timed.start), end_ms));
+        let times = match kind {
+            Kind::Hash => expiry_of_fields(rows),
+            Kind::Stream if format.has(Stored::ExpiringIds) => {
+                first_id_expiry_ms(rows).map(|first_ms| [first_ms, u64::MAX])
+            }
+            _ => None,
+        };
+        if let Some([first_ms, end_ms]) = times {
+            value.to_mut().extend(pair(first_ms, end_ms));
             bits |= Self::TIMED;
         }
         (Self(kind as u8 | bits), value)
@@ -85,6 +89,20 @@ impl Form {
         let [hash, weight_bytes] = last_pair(self.body(value));
         Totals { hash, weight_bytes }
     }
+}
+
+/// The earliest expiry time of a hash's fields, and the time when no field is left.
+fn expiry_of_fields(hash: &Rows) -> Option<[u64; 2]> {
+    let timed = hash.section(DEADLINES);
+    if timed.is_empty() {
+        return None;
+    }
+
+    let time = |rank| hash.at(rank).map_or(u64::MAX, |row| row.name.number);
+    // The fields come first, so their number is the rank of the first expiry time.
+    let all_fields_expire = timed.len() == timed.start;
+    let end_ms = if all_fields_expire { time(timed.end - 1) } else { u64::MAX };
+    Some([time(timed.start), end_ms])
 }
 
 /// The two numbers at the end of a value.

@@ -308,6 +308,17 @@ impl Slots {
         true
     }
 
+    /// Returns the items of the leaf that has this item, and marks the leaf as visited by `snapshot`.
+    pub fn visit_leaf_of(
+        &mut self,
+        found: ItemPosition,
+        snapshot: u32,
+    ) -> impl Iterator<Item = Item<'_>> {
+        let leaf = &mut self.slots[found.slot].leaves[found.leaf];
+        leaf.last_snapshot = snapshot;
+        leaf.items(&self.heap)
+    }
+
     /// Returns the items of the next leaf that `snapshot` hasn't visited yet, marks the leaf as
     /// visited, and moves the cursor after it.
     pub fn next_unseen_leaf(

@@ -303,10 +303,22 @@ impl<'a> Item<'a> {
         &self.stored_value()[summary_bytes..]
     }
 
-    /// The earliest expiry time of a member, or [`NEVER`].
+    /// The earliest expiry time of a hash's field, or [`NEVER`].
     #[inline(always)]
     pub fn member_deadline_ms(self) -> u64 {
-        if self.form().is_timed() { last_pair(self.value())[0] } else { NEVER }
+        self.first_expiry_ms(Kind::Hash)
+    }
+
+    /// The earliest expiry time of an id of a stream's producers, or [`NEVER`].
+    #[inline(always)]
+    pub fn id_deadline_ms(self) -> u64 {
+        self.first_expiry_ms(Kind::Stream)
+    }
+
+    #[inline(always)]
+    fn first_expiry_ms(self, kind: Kind) -> u64 {
+        let is_timed = self.form().is_timed() && self.kind() == kind;
+        if is_timed { last_pair(self.value())[0] } else { NEVER }
     }
 
     /// The log time from which the key is absent: its expiry time, or that of its last member.

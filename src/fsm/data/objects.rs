@@ -5,7 +5,8 @@ use super::item::{NEVER, NewItem};
 use super::store::{KeyLocation, Store};
 use crate::request::Key;
 use crate::types::collection::{Name, Rows};
-use crate::types::{Content, Object};
+use crate::types::{Content, Object, forget_expired_ids};
+use crate::util::format::Format;
 
 impl Store {
     /// Opens a live key for a write. The caller has to give the object back, or to write the key.
@@ -53,8 +54,14 @@ impl Store {
     }
 
     /// Stores an object. A collection without rows deletes its key.
-    pub(in crate::fsm) fn put_object(&mut self, key: &Key, object: Object, version: u64) {
-        self.put_object_at(key, None, object, version);
+    pub(in crate::fsm) fn put_object(
+        &mut self,
+        key: &Key,
+        object: Object,
+        version: u64,
+        format: Format,
+    ) {
+        self.put_object_at(key, None, object, version, format);
     }
 
     /// Does the same for a key whose place may be known.
@@ -64,6 +71,7 @@ impl Store {
         place: Option<KeyLocation>,
         object: Object,
         version: u64,
+        format: Format,
     ) {
         let deadline_ms = object.expiry_ms.unwrap_or(NEVER);
         let item = NewItem { name: &key.name, deadline_ms, version, ..NewItem::default() };
@@ -73,7 +81,7 @@ impl Store {
             }
             Content::Rows(_, rows) if rows.is_empty() => _ = self.remove(key.db, &key.name),
             Content::Rows(kind, rows) => {
-                let (form, value) = Form::of(kind, &rows);
+                let (form, value) = Form::of(kind, &rows, format);
                 let tree = form.is_tree().then_some(&rows);
                 let item = NewItem { value: &value, form, tree, ..item };
                 self.put_rows_at(key.db, place, &item, rows.packed_bytes());
@@ -88,6 +96,7 @@ impl Store {
         now_ms: u64,
         version: u64,
         limit: usize,
+        format: Format,
     ) -> usize {
         let mut removed = 0;
         while removed < limit
@@ -115,8 +124,45 @@ impl Store {
                 rows.remove_range(due.start..due.start + count, remove_member);
                 removed += count;
             }
-            self.put_object(&key, object, version);
+            self.put_object(&key, object, version, format);
             self.notify('h', "hexpired", &key);
+        }
+        removed
+    }
+
+    /// Removes the idempotent ids of streams whose expiry time is not after `now_ms`, at most `limit`,
+    /// and returns their number. They have counted as absent already, so a stream keeps its version,
+    /// and no client is told.
+    pub(in crate::fsm) fn remove_due_ids(
+        &mut self,
+        now_ms: u64,
+        limit: usize,
+        format: Format,
+    ) -> usize {
+        let mut removed = 0;
+        while removed < limit
+            && let Some((due, db)) = self.first_due(|database| database.id_expiry.first())
+            && due.deadline_ms <= now_ms
+        {
+            let database = self.database(db).expect("the expiry time came from this database");
+            let item =
+                database.find_with_due_id(due).expect("every entry belongs to a stored item");
+            let key = Key { db, name: item.name().to_vec().into() };
+            let version = item.version();
+
+            self.visit_before_silent_change(&key);
+            let Some(mut object) = self.lend(&key, now_ms) else {
+                // The whole key has expired.
+                removed += usize::from(self.remove(db, &key.name));
+                continue;
+            };
+            if let Content::Rows(_, stream) = &mut object.content {
+                removed += forget_expired_ids(stream, now_ms, limit - removed);
+            }
+
+            let omitted_changes = std::mem::replace(&mut self.omits_changes, true);
+            self.put_object(&key, object, version, format);
+            self.omits_changes = omitted_changes;
         }
         removed
     }

@@ -34,6 +34,8 @@ pub(crate) fn is_kept_out(mode: Option<Mode>, batch: &Batch) -> bool {
         Command::Call(call) => {
             call.is_write() && !call.named_keys().is_empty() && !call.publishes()
         }
+        // A list without keys settles a write whose outcome is unknown.
+        Command::Many(many) if many.count() == 0 => false,
         _ => command.changes_keys(),
     })
 }

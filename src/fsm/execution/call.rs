@@ -218,9 +218,12 @@ impl Execution<'_> {
         // from the store, so it returns the unchanged ones too.
         for Slot { key, object, is_changed } in opened.slots {
             let version = self.index;
+            let format = self.format;
             match object.filter(|object| object.expiry_ms.is_none_or(|ms| ms > self.now_ms)) {
                 Some(object) if is_changed => {
-                    self.write(key.db, |store| store.put_object_at(&key, place, object, version));
+                    self.write(key.db, |store| {
+                        store.put_object_at(&key, place, object, version, format)
+                    });
                 }
                 Some(object) if call.is_write() => self.store.give_back(&key, object),
                 None if is_changed => _ = self.delete(&key),

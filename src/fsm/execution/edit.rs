@@ -89,7 +89,8 @@ impl Execution<'_> {
 
         let object = Object { content: Content::Rows(Kind::String, chunks), expiry_ms };
         let version = self.index;
-        self.write(key.db, |store| store.put_object(key, object, version));
+        let format = self.format;
+        self.write(key.db, |store| store.put_object(key, object, version, format));
 
         if is_new {
             self.store.notify('n', "new", key);
@@ -146,7 +147,8 @@ impl Execution<'_> {
         self.spend(copied_bytes)?;
         let replaced_kind = self.notified_kind(to);
         let version = self.index;
-        self.write(to.db, |store| store.put_object(to, object, version));
+        let format = self.format;
+        self.write(to.db, |store| store.put_object(to, object, version, format));
         self.store.notify('n', "new", to);
 
         match source {

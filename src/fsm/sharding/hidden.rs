@@ -95,7 +95,7 @@ impl Fsm {
 
     pub(super) fn put_hidden(&mut self, key: &Key, content: Content) {
         let version = self.version_at(self.applied + 1);
-        self.store.put_object(key, Object { content, expiry_ms: None }, version);
+        self.store.put_object(key, Object { content, expiry_ms: None }, version, self.format);
     }
 
     pub(super) fn put_hidden_value(&mut self, name: &'static str, value: &impl Wire) {

@@ -370,6 +370,11 @@ impl Fsm {
         };
 
         let expiry_ms = head.expiry_ms.map(|ms| to_own_time(&head, ms));
-        self.store.put_object(&key(&head), Object { content, expiry_ms }, head.version);
+        self.store.put_object(
+            &key(&head),
+            Object { content, expiry_ms },
+            head.version,
+            self.format,
+        );
     }
 }

@@ -250,7 +250,7 @@ impl Fsm {
         self.store.set_hasher(Hasher::new(secret));
 
         for (key, object, version) in hidden_items {
-            self.store.put_object(&key, object, version);
+            self.store.put_object(&key, object, version, self.format);
         }
     }
 }

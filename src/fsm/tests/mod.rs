@@ -8,6 +8,7 @@ mod demand;
 mod edit;
 mod forecast;
 mod formats;
+mod idempotent_ids;
 mod import;
 mod large;
 mod memory;

@@ -447,7 +447,9 @@ fn a_failed_watch_makes_the_next_exec_fail_unless_the_watches_end_first() {
             let mut codec = codec();
             assert!(fail(&mut codec).starts_with('-'));
             for &command in ending {
-                assert_eq!(reply_of(&mut codec, &[command]) == "*-1\r\n", command == "EXEC");
+                let is_aborted = reply_of(&mut codec, &[command])
+                    == "-EXECABORT Transaction discarded because of: an earlier WATCH failed\r\n";
+                assert_eq!(is_aborted, command == "EXEC");
             }
             reply_of(&mut codec, &["MULTI"]);
             request_of(&mut codec, &["EXEC"]);

@@ -332,6 +332,8 @@ impl Group {
         self.instances.close_unresponsive(&mut core.outputs, now.time);
         self.rollback_check.restrain_raft(core, &self.instances, now.time);
 
+        // Scripts that follow each other let other entries pass only in this step.
+        self.wall_clocks.propose_offset(core, now);
         key_rotation::begin_turn(core);
         let stops = self.stopping == Some(Stopping::NoSuccessor);
         self.tasks.take_next_steps(core, now.time, &self.memory, stops);
@@ -551,6 +553,11 @@ impl Group {
     /// Whether this node stops, and its clients may not know yet that it has handed leadership over.
     pub(crate) fn has_news_for_clients(&self, now: Time) -> bool {
         self.stopping.is_some_and(|stopping| stopping.has_news_for_clients(&self.core, now))
+    }
+
+    /// Whether this node stops, and another one is about to take over its leadership.
+    pub(crate) fn is_handing_over(&self, now: Time) -> bool {
+        self.stopping.is_some_and(|stopping| !stopping.is_done(&self.core, now))
     }
 
     /// Whether this node refuses writes, because it stops and no other voter can take over.

@@ -136,9 +136,12 @@ impl Router {
     }
 
     /// Whether a stopping node has to keep its connections for now. Many clients of Redis Cluster
-    /// would keep calling a closed port, so a leader first redirects them to its successor.
+    /// would keep calling a closed port, so a leader first redirects them to its successor. Clients of
+    /// Sentinel need a new master first.
     pub fn keeps_connections(&self, now: Time) -> bool {
-        !self.clients.cluster_clients.is_empty() && self.group.has_news_for_clients(now)
+        let redirects =
+            !self.clients.cluster_clients.is_empty() && self.group.has_news_for_clients(now);
+        redirects || self.sentinel.awaits_successor(&self.group, now)
     }
 
     /// The members, as all lists for clients show them.
@@ -230,19 +233,23 @@ impl Router {
         if !has_direct_path || self.read_needs_turn(connection, request, batch, auth) {
             return None;
         }
+        // A later read of the connection may name the key of that write, and needs a later read index.
+        if self.clients.indeterminate.has_unknown() {
+            return None;
+        }
         self.group.can_get_read_index().then(|| self.group.read_index())
     }
 
     /// Whether a turn would make a read wait, redirect it, or have to note it.
     #[inline]
     fn read_needs_turn(
-        &mut self,
+        &self,
         connection: u64,
         request: &Request,
         batch: &Batch,
         auth: &AuthContext,
     ) -> bool {
-        let Clients { connections, indeterminate, cluster_clients, .. } = &mut self.clients;
+        let Clients { connections, indeterminate, cluster_clients, .. } = &self.clients;
         let applied = self.group.applied();
         connections.get(connection).is_some_and(|queue| queue.is_busy() || !queue.is_idle(applied))
             || self.hold.is_some()

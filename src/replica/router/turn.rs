@@ -197,6 +197,10 @@ impl Router {
                 self.pathfinder.note_link_failure(&self.group, node);
                 self.group.step(now, GroupInput::PeerDisconnected(node));
             }
+            Input::Stop => {
+                self.sentinel.stop(&self.group, now.time);
+                self.group.step(now, GroupInput::Stop);
+            }
 
             // The rest concerns only the group.
             Input::PeerConnected(node, program) => {
@@ -230,7 +234,6 @@ impl Router {
             Input::ClockSynchronised(is_synchronised) => {
                 self.group.step(now, GroupInput::ClockSynchronised(is_synchronised))
             }
-            Input::Stop => self.group.step(now, GroupInput::Stop),
         }
 
         // If the group has handed a request back unexecuted, that request has to wait again before a
@@ -334,9 +337,6 @@ impl Router {
 
         self.relay_reads(now.time);
         has_moved |= self.dispatch_waiting(now);
-
-        // An empty write is sent only if a request waits for a write whose outcome is unknown. That
-        // is found out while the queues are tried, so this step comes last.
         has_moved |= self.send_empty_writes(now);
         has_moved
     }

@@ -12,7 +12,7 @@
 //!
 //! A producer is the 128-bit hash of its name. The ordinal of a message is the number of ids added before
 //! it. Expiry times are log times, which never fall with the ordinal, so the expired messages are the first of `BY_AGE`. They count
-//! as absent, and each XADD removes a few.
+//! as absent, and each XADD removes a few. From format 8 on, the store also removes those of idle streams.
 
 use std::ops::{Range, RangeInclusive};
 
@@ -35,7 +35,7 @@ const DURATIONS_S: RangeInclusive<u64> = 1..=86_400;
 const ID_COUNTS: RangeInclusive<u64> = 1..=10_000;
 
 /// An XADD removes up to this many expired ids. This is a part of the log's format.
-const FORGOTTEN_PER_ADD: usize = 4;
+pub const FORGOTTEN_PER_ADD: usize = 4;
 
 /// The settings of a stream for its producers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -210,20 +210,45 @@ impl Message {
     }
 }
 
-/// Removes a few expired ids.
+/// The id that expires first. Most streams have none, and no settings either.
 #[inline]
-pub fn forget_some_expired(stream: &mut Rows, now_ms: u64) {
-    if stream.get(SETTINGS).is_none() {
-        return;
-    }
+fn oldest(stream: &Rows) -> Option<Recorded> {
+    stream.get(SETTINGS)?;
+    Recorded::at(stream, ranks_of(stream, BY_AGE).start)
+}
 
-    for _ in 0..FORGOTTEN_PER_ADD {
-        let oldest = Recorded::at(stream, ranks_of(stream, BY_AGE).start);
-        let Some(expired) = oldest.filter(|oldest| oldest.expiry_ms <= now_ms) else {
-            return;
-        };
+/// The log time at which the first id expires.
+#[inline]
+pub fn first_id_expiry_ms(stream: &Rows) -> Option<u64> {
+    oldest(stream).map(|oldest| oldest.expiry_ms)
+}
+
+/// Removes up to `limit` expired ids, and returns their number.
+#[inline]
+pub fn forget_expired_ids(stream: &mut Rows, now_ms: u64, limit: usize) -> usize {
+    let mut count = 0;
+    while count < limit
+        && let Some(expired) = oldest(stream).filter(|oldest| oldest.expiry_ms <= now_ms)
+    {
         expired.remove(stream);
+        count += 1;
     }
+    count
+}
+
+/// The number of ids that have expired, and aren't removed yet.
+pub fn count_expired_ids(stream: &Rows, now_ms: u64) -> usize {
+    let all = ranks_of(stream, BY_AGE);
+    let mut unknown = all.clone();
+    while !unknown.is_empty() {
+        let middle = unknown.start.midpoint(unknown.end);
+        if Recorded::at(stream, middle).is_some_and(|row| row.expiry_ms <= now_ms) {
+            unknown.start = middle + 1;
+        } else {
+            unknown.end = middle;
+        }
+    }
+    unknown.start - all.start
 }
 
 /// Adds the row of a stream from another shard, whose expiry times `shift` turns into this log time.
@@ -242,16 +267,7 @@ pub fn put_shifted(stream: &mut Rows, row: Row, shift: impl Fn(u64) -> u64) {
 pub fn facts(data: &Data, stream: &Rows) -> Outcome<[(&'static str, u64); 6]> {
     let state = State::of(stream);
     let mut live = ranks_of(stream, BY_AGE);
-    let mut unknown = live.clone();
-    while !unknown.is_empty() {
-        let middle = unknown.start.midpoint(unknown.end);
-        if Recorded::at(stream, middle).is_some_and(|row| row.expiry_ms <= data.clock_ms) {
-            unknown.start = middle + 1;
-        } else {
-            unknown.end = middle;
-        }
-    }
-    live.start = unknown.start;
+    live.start += count_expired_ids(stream, data.clock_ms);
     let first_live = Recorded::at(stream, live.start).map_or(u64::MAX, |row| row.ordinal);
 
     // A producer counts if its newest id is alive.

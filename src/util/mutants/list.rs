@@ -686,6 +686,16 @@ mutants_of_replication_and! {
     OldHashesLarger,
     /// The entries of a stream share their field names in format 6 too.
     OldEntriesShareNames,
+    /// An idle stream frees its expired ids in format 7 too.
+    OldIdsExpire,
+    /// A snapshot takes a stream before and after the removal of its expired ids.
+    SnapshotTakesStreamTwice,
+    /// A new offset is proposed only at the beginning of a turn.
+    ScriptsDelayOffset,
+    /// A blocking pop in flight ends at the request timeout, although its client waits.
+    PopEndsAtTimeout,
+    /// A node that is cut off redirects the key of a write that it has forwarded.
+    StandInOvertakesForward,
     /// The answers of an entry have the charge of a collection.
     EntriesShowCharge,
 }

@@ -439,3 +439,14 @@ pub fn lost_serials(log: &mut Recorder) {
     log.raise(Format::V6);
     relink(log);
 }
+
+/// In format 7, the expired id of an idle stream stays. Each section is a second later than the last.
+pub fn expiring_ids(log: &mut Recorder) {
+    log.around(Format::V8, |log| {
+        log.call("XADD stream * field value");
+        log.call("XCFGSET stream IDMP-DURATION 1");
+        log.call("XADD stream IDMP producer id * field value");
+        log.end_section();
+        log.propose(Action::Tick);
+    });
+}

@@ -50,7 +50,7 @@ mod tests {
         for number in 0..500 {
             rows.put(Name::new(0, number, &[]), &[number as u8; ROW_BYTES]);
         }
-        let (form, value) = Form::of(Kind::List, &rows);
+        let (form, value) = Form::of(Kind::List, &rows, crate::util::format::Format::NEWEST);
 
         let mut store = Store::default();
         let item = NewItem { name: b"key", deadline_ms: NEVER, version: 1, ..NewItem::default() };

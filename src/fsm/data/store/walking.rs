@@ -6,6 +6,7 @@ use super::Store;
 use crate::fsm::data::database::Database;
 use crate::fsm::data::hash_table::Cursor;
 use crate::fsm::data::walk::{Cleared, Pieces, SnapshotProgress, Walk, is_old};
+use crate::request::Key;
 use crate::request::shards::Slots;
 use crate::types::base::key::HIDDEN;
 
@@ -20,6 +21,22 @@ impl Store {
             // A cleared database may still have older keys of these slots.
             _ => self.end_walk(),
         }
+    }
+
+    /// Lets the walk visit the leaf of a key that is about to change without getting a new version. The
+    /// walk would otherwise take both the old item and the new one.
+    pub(in crate::fsm) fn visit_before_silent_change(&mut self, key: &Key) {
+        let Some(found) = self.place_of(key).and_then(|place| place.found) else { return };
+        let Some(mut walk) = self.walk.take() else { return };
+        let slots = &mut self.database_mut(key.db).expect("it has the key").slots;
+
+        let seen = slots.last_snapshot(found);
+        if walk.needs(key.db, slots.get(found), seen) {
+            for item in slots.visit_leaf_of(found, walk.number) {
+                walk.before_write(key.db, item, seen);
+            }
+        }
+        self.walk = Some(walk);
     }
 
     /// Begins a walk over the current state, whose highest version is `applied`. Cancels an earlier

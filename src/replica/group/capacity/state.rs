@@ -112,7 +112,7 @@ impl Capacity {
     }
 }
 
-/// Whether the applied entries have left an expired key or field in the data set.
+/// Whether the applied entries have left an expired key, field or idempotent id in the data set.
 pub fn has_expired_data(fsm: &Fsm) -> bool {
-    fsm.next_deadline_ms().is_some_and(|due| due <= fsm.log_time_ms())
+    fsm.next_removal_ms().is_some_and(|due| due <= fsm.log_time_ms())
 }

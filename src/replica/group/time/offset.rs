@@ -140,16 +140,21 @@ impl WallClocks {
             .or_else(|| own_error_ms(own, agreed, AGREEMENT_MS))
             .unwrap_or(0);
 
-        self.unproposed_ms = None;
-        if let Some(offset_ms) = agreed_far_off(&core.fsm, &core.raft, trusted.into_iter())
+        self.unproposed_ms = agreed_far_off(&core.fsm, &core.raft, trusted.into_iter())
             .or_else(|| agreed_slightly_off(&core.fsm, &core.raft, precise.into_iter()))
-            && core.leads
-            && self.proposed <= core.applied
+            .filter(|_| self.proposed <= core.applied);
+        self.propose_offset(core, now);
+    }
+
+    /// Proposes the offset that waits for the log, if this node leads. It keeps waiting while a script
+    /// holds back writes, or while the disk has no room.
+    pub fn propose_offset(&mut self, core: &mut Core, now: Now) {
+        self.unproposed_ms.take_if(|_| !core.leads);
+        if let Some(offset_ms) = self.unproposed_ms
+            && let Some(entry) = core.propose(now, Action::SetWallOffset(offset_ms))
         {
-            match core.propose(now, Action::SetWallOffset(offset_ms)) {
-                Some(entry) => self.proposed = entry,
-                None => self.unproposed_ms = Some(offset_ms),
-            }
+            self.proposed = entry;
+            self.unproposed_ms = None;
         }
     }
 

@@ -208,7 +208,7 @@ fn unapplied_stamp_ms(clock: &LogClock, raft: &Raft) -> u64 {
 /// The log time at which the next key expires; `None` if the entries in the log will remove it, or
 /// no key has an expiry time.
 fn next_tick_ms(core: &Core) -> Option<u64> {
-    let due_ms = core.fsm.next_deadline_ms()?;
+    let due_ms = core.fsm.next_removal_ms()?;
     let is_round_applied = core.clock.end_of_round.is_none_or(|end| end <= core.applied.index);
     let needs_round = has_expired_data(&core.fsm) && is_round_applied;
     (needs_round || due_ms > unapplied_stamp_ms(&core.clock, &core.raft)).then_some(due_ms)

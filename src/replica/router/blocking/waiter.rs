@@ -58,6 +58,8 @@ pub struct Waiter {
     pub timer: Option<Time>,
     /// The way in which it ends at its deadline.
     pub ending: Unblock,
+    /// Whether its client has hung up, or its node closes the connection because it stops.
+    pub has_left: bool,
     /// The last entry that an attempt has seen.
     pub seen: EntryId,
     /// The time of its last nil, and that of the next look for entries to claim.

@@ -167,6 +167,7 @@ impl Waiters {
             deadline: self.now + timeout,
             timer: None,
             ending: Unblock::Timeout,
+            has_left: false,
             seen: EntryId::ZERO,
             nil_at: Time::ZERO,
             looks_at: None,
@@ -210,6 +211,12 @@ impl Waiters {
     pub fn is_abandoned(&self, ticket: Ticket) -> bool {
         let waiter = self.by_connection.get(&ticket.connection);
         waiter.is_some_and(|waiter| waiter.ticket == ticket && waiter.ending == Unblock::Close)
+    }
+
+    /// Whether this is the ticket of a waiter whose client would still get an element.
+    pub fn awaits_element(&self, ticket: Ticket) -> bool {
+        let waiter = self.by_connection.get(&ticket.connection);
+        waiter.is_some_and(|waiter| waiter.ticket == ticket && !waiter.has_left)
     }
 
     /// Takes the reply to an attempt, which has seen the log up to `seen`. Returns the reply for the
@@ -306,8 +313,16 @@ impl Waiters {
         }
     }
 
-    /// Ends the command of a connection as soon as it has no attempt in flight.
+    /// Ends the command of a connection because its front end asks for that.
     pub fn unblock(&mut self, connection: u64, how: Unblock) {
+        if let Some(waiter) = self.by_connection.get_mut(&connection) {
+            waiter.has_left |= how == Unblock::Close;
+        }
+        self.end_soon(connection, how);
+    }
+
+    /// Ends the command of a connection as soon as it has no attempt in flight.
+    fn end_soon(&mut self, connection: u64, how: Unblock) {
         let Some(waiter) = self.by_connection.get_mut(&connection) else { return };
         waiter.deadline = Time::ZERO;
         if waiter.ending != Unblock::Close {
@@ -381,7 +396,7 @@ impl Waiters {
         if events.contains(&Event::Stalled) {
             self.to_check.clear();
             for connection in Vec::from_iter(self.by_connection.keys().copied()) {
-                self.unblock(connection, Unblock::Close);
+                self.end_soon(connection, Unblock::Close);
             }
         }
 

@@ -14,7 +14,8 @@
 //! `+switch-master` to its own subscribers.
 //!
 //! SENTINEL FAILOVER lets any member choose the leader. That is also the only new master that the leader
-//! could choose in its term, so the two can't disagree.
+//! could choose in its term, so the two can't disagree. A master that stops makes the same choice, and
+//! keeps its clients until then. They would otherwise ask the sentinels, and be sent back to it.
 //!
 //! A node that has long had no leader can't know the master. Lettuce asks no second sentinel, so such
 //! a node names *stand-ins*: the other voters in turn, each of which takes writes if it has a leader.
@@ -78,6 +79,8 @@ pub struct Sentinel {
     /// The member that this node names.
     named: Option<NodeId>,
     failover: Option<Failover>,
+    /// If this node stops, the time until which it may keep its clients as the master.
+    stops_by: Option<Time>,
     /// The voters that were down when this node last had a leader, and since when.
     down_since: BTreeMap<u128, Time>,
     /// Whether this node has caught up since its start, so that clients may know its answer.
@@ -112,6 +115,23 @@ impl Sentinel {
         let old_master = NodeId(old_master);
         self.failover = Some(Failover { old_master, until: now + group.config().request_timeout });
         self.look_at = Time::ZERO;
+    }
+
+    /// Notes that this node stops, so that it must not stay the master.
+    pub fn stop(&mut self, group: &Group, now: Time) {
+        self.stops_by.get_or_insert(now + group.config().request_timeout);
+        self.look_at = Time::ZERO;
+    }
+
+    /// Whether this node stops, and is the master only because its successor isn't elected yet.
+    pub fn awaits_successor(&self, group: &Group, now: Time) -> bool {
+        self.is_stopping_master(group.raft())
+            && self.stops_by.is_some_and(|by| now < by)
+            && group.is_handing_over(now)
+    }
+
+    fn is_stopping_master(&self, raft: &Raft) -> bool {
+        self.stops_by.is_some() && self.master() == Some(raft.id())
     }
 
     /// If a look at the members is due or the leader has changed: chooses the master, reports that
@@ -176,7 +196,8 @@ impl Sentinel {
     }
 
     /// Returns the master. A leader first replaces an `unfit` master with itself, and any node
-    /// completes a SENTINEL FAILOVER that waits. Both change the choice that this node reports.
+    /// completes a SENTINEL FAILOVER that waits, or replaces itself if it stops. All of these change the
+    /// choice that this node reports.
     fn choose(&mut self, group: &Group, unfit: &BTreeSet<NodeId>, now: Time) -> Option<NodeId> {
         let raft = group.raft();
         let may_stay = |node: &NodeId| {
@@ -190,8 +211,13 @@ impl Sentinel {
         }
 
         self.failover.take_if(|failover| failover.until <= now);
+        // A node that stops can also become the master afterwards, so this is checked at each look.
+        let old_master = match self.is_stopping_master(raft) {
+            true => Some(raft.id()),
+            false => self.failover.map(|failover| failover.old_master),
+        };
         if let Some(leader) = raft.leader()
-            && self.failover.is_some_and(|failover| failover.old_master != leader)
+            && old_master.is_some_and(|old_master| old_master != leader)
         {
             self.failover = None;
             // The leader's first choice in its term has the number 0, and may still be in flight.
@@ -291,6 +317,10 @@ impl Sentinel {
             }
             _ => Vec::new(),
         };
+        let takes_cluster_clients = |&voter: &u128| {
+            group.fsm().cluster_port(voter) > 0 && !monitor.members.is_reporting(NodeId(voter))
+        };
+        let cluster_stand_in = stand_ins.iter().copied().find(takes_cluster_clients);
 
         let dismiss_patience = DISMISS_AFTER.max(raft.election_timeout() * DISMISS_AFTER_TIMEOUTS);
         let is_cut_off =
@@ -301,6 +331,7 @@ impl Sentinel {
             is_of_read_replica,
             dismisses_clients: is_cut_off && raft.membership().is_voter(raft.id()),
             stand_ins,
+            cluster_stand_in,
             stand_in_answers: Arc::clone(&self.directory.stand_in_answers),
             members,
         }

@@ -6,13 +6,16 @@
 //! has a cluster port. Otherwise it serves the command as at the usual port, so an election causes
 //! only a pause.
 //!
+//! In a pipeline, the error of a node without a leader is BUSY, after which these clients stay. So a node
+//! that has long had no leader redirects to a [stand-in](crate::replica::router::health::sentinel).
+//!
 //! A client repeats a command after MOVED. Therefore only a request in the queue of its connection is
 //! redirected, which has had no effect, and only after the writes before it have ended. The requests
 //! behind it meet a [fence](crate::replica::group::requests::fence).
 //!
 //! Clients send READONLY by themselves in order to read from a replica, so their users haven't asked
-//! for stale data. Here it only exempts reads from MOVED. They stay linearizable, and so fail at a node
-//! that is cut off.
+//! for stale data. Here it only exempts reads from MOVED. They stay linearizable, so a node that is
+//! cut off can't serve them, and redirects them too.
 
 use std::time::Duration;
 
@@ -103,7 +106,7 @@ pub fn address_of(group: &Group, node: NodeId) -> Option<String> {
 }
 
 /// The slot that a MOVED names for a request; `None` if any node serves the request.
-pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
+pub fn slot_to_redirect(pending: &PendingRequest, is_cut_off: bool) -> Option<usize> {
     let PendingRequest { request, auth, .. } = pending;
     let Request::Run { batch, .. } = request else { return None };
 
@@ -115,7 +118,8 @@ pub fn slot_to_redirect(pending: &PendingRequest) -> Option<usize> {
 
     // rueidis fills its cache with transactions that only read, and doesn't follow a MOVED in reply
     // to EXEC.
-    let serves_reads = auth.follows_readonly || matches!(auth.calls, Calls::Many(_));
+    let serves_reads =
+        (auth.follows_readonly && !is_cut_off) || matches!(auth.calls, Calls::Many(_));
     // A read of very many keys counts as a write, because it goes through the log.
     if serves_reads && (is_declared_read(&auth.calls) || batch.only_reads()) {
         return None;

@@ -351,8 +351,7 @@ impl Router {
         has_moved
     }
 
-    /// Sends the empty writes that settle unknown outcomes, if requests wait for that. Returns whether
-    /// there were any.
+    /// Sends the empty writes that settle unknown outcomes. Returns whether there were any.
     pub(in crate::replica::router) fn send_empty_writes(&mut self, now: Now) -> bool {
         let Some(Path { term, .. }) = self.path() else { return false };
         let writes = self.clients.indeterminate.take_empty_writes(now.time, term);

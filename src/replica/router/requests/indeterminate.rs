@@ -13,9 +13,12 @@
 //!
 //! An unknown write is settled by any later entry of this node's log if this node has appended it, and
 //! by any entry of a later term. But a forwarded one may still be on its way, or wait at the leader.
-//! So the node forwards an *empty write* for the same connection. The leader keeps a connection's
-//! order, and drops a late request once it has seen a later one. If the empty write is committed, the
-//! unknown one has taken effect before it, or never will.
+//! So the node at once forwards an *empty write* for the same connection. The leader keeps a
+//! connection's order, and drops a late request once it has seen a later one. If the empty write is
+//! committed, the unknown one has taken effect before it, or never will.
+//!
+//! A read has to request its read index after that. So while there is an unknown write, no read begins
+//! to wait in its connection's input, where it would share the read index of an earlier read.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -36,9 +39,6 @@ const RESEND_SPAN: Duration = Duration::from_millis(200);
 /// The memory that a key or a connection takes here, roughly.
 const KEY_BYTES: usize = 40;
 const CONNECTION_BYTES: usize = 200;
-
-/// Beyond this much memory, unknown writes are settled even if no request waits for them.
-const IDLE_BYTES: usize = 4 << 10;
 
 /// Beyond this many answered writes, further ones share the last record.
 const MAX_ANSWERED: usize = 32;
@@ -83,8 +83,6 @@ pub struct Indeterminate {
     /// The connection of each empty write in flight, by the number of that write.
     empty_writes: BTreeMap<u64, u64>,
     last_number: u64,
-    /// Whether a request has waited for an unknown write since empty writes were last sent.
-    is_awaited: bool,
     /// No empty write is sent before this time.
     retry_at: Time,
     /// The end of the last [`RESEND_SPAN`].
@@ -142,30 +140,39 @@ impl Indeterminate {
         self.resends_until = now + RESEND_SPAN;
     }
 
-    /// Whether a request has to wait for an unknown write.
+    /// Whether any write has an unknown outcome.
     #[inline]
-    pub fn holds_back(&mut self, request: &Request) -> bool {
-        !self.keys.is_empty() && self.has_key_of(request)
+    pub fn has_unknown(&self) -> bool {
+        !self.unknown.is_empty()
     }
 
-    fn has_key_of(&mut self, request: &Request) -> bool {
+    /// Whether a request has to wait for an unknown write.
+    #[inline]
+    pub fn holds_back(&self, request: &Request) -> bool {
+        !self.keys.is_empty() && self.has_key_of(request, |_| true)
+    }
+
+    /// Whether a request has to wait for an unknown write that this node has forwarded.
+    pub fn holds_back_for_forward(&self, request: &Request) -> bool {
+        self.has_key_of(request, |connection| self.unknown[&connection].forwards.is_some())
+    }
+
+    /// Whether a request names a key of the unknown writes of a connection that `counts`.
+    fn has_key_of(&self, request: &Request, counts: impl Fn(u64) -> bool) -> bool {
         let Request::Run { batch, consistency, .. } = request else { return false };
         // A client that accepts stale data never waits.
         if *consistency == Consistency::Stale && !batch.is_write() {
             return false;
         }
 
-        let has = |key| self.keys.range((key, 0)..=(key, u64::MAX)).next().is_some();
-        let is_written = names_any(batch, has);
-        self.is_awaited |= is_written;
-        is_written
+        let writers_of = |key| self.keys.range((key, 0)..=(key, u64::MAX));
+        names_any(batch, |key| writers_of(key).any(|&(_, connection)| counts(connection)))
     }
 
     /// Whether a write that was forwarded with this id or a lower one is among these.
-    pub fn has_forward_through(&mut self, now: Time, id: u64) -> bool {
+    pub fn has_forward_through(&self, now: Time, id: u64) -> bool {
         let is_meant = |unknown: &Unknown| unknown.forwards.is_some_and(|(first, _)| first <= id);
         let has_unknown = self.unknown.values().any(is_meant);
-        self.is_awaited |= has_unknown;
         has_unknown
             || now < self.resends_until
             || self.answered.iter().any(|answered| answered.lowest_id <= id)
@@ -205,10 +212,8 @@ impl Indeterminate {
     /// Returns the empty writes that have to be sent now, to the leader of this term.
     #[inline]
     pub fn take_empty_writes(&mut self, now: Time, term: Term) -> Vec<(Ticket, Request)> {
-        let is_needed = self.is_awaited || self.bytes() > IDLE_BYTES;
-        self.is_awaited = false;
         let mut writes = Vec::new();
-        if !is_needed || now < self.retry_at {
+        if now < self.retry_at {
             return writes;
         }
 

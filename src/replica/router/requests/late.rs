@@ -1,19 +1,24 @@
 //! Ends the requests whose [deadline](super::timeouts) has passed, each with the error that is true for it.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::connection::RouterConnection;
 use super::slot::{Executor, Slot, State};
 use super::timeouts::timed_slot;
 use crate::raft::Time;
 use crate::replica::group::requests::deadlines::leader_busy;
-use crate::replica::group::requests::pending::{Wait, too_many_pending};
+use crate::replica::group::requests::pending::{Wait, is_logged_write, too_many_pending};
 use crate::replica::group::{RequestOutcome, Ticket};
 use crate::replica::router::router::Router;
 use crate::request::{ErrorKind, Reply};
 
 const UNKNOWN_WRITE: &str = "a write of this key may still take effect, not applied: retry later";
 const LONG_READS: &str = "too many long reads are waiting: retry later";
+
+/// A blocking pop in flight waits this much longer for its outcome, because UNKNOWN would lose its
+/// element. Without a limit, its client would stay at a leader that is cut off.
+const POP_GRACE: Duration = Duration::from_secs(10);
 
 impl Router {
     /// Ends the requests that are late.
@@ -68,10 +73,25 @@ impl Router {
             if deadline > now {
                 return Some(deadline);
             }
+            // Its client may hang up before the grace has ended.
+            if now < deadline + POP_GRACE && self.is_awaited_pop(ticket) {
+                return Some(soon.min(deadline + POP_GRACE));
+            }
             if !self.end_late(now, ticket, committed_forwards) {
                 return Some(soon);
             }
         }
+    }
+
+    /// Whether a request is a blocking pop in flight whose client still waits.
+    fn is_awaited_pop(&self, ticket: Ticket) -> bool {
+        let slot = self.clients.connections.slot(ticket).expect("it is late");
+        let may_pop = match slot.state() {
+            State::Appended { .. } => true,
+            State::Forwarded { .. } => is_logged_write(&slot.pending.request),
+            State::Waiting | State::Reading(_) | State::Executed(_) => false,
+        };
+        may_pop && self.clients.waiters.awaits_element(ticket)
     }
 
     /// Ends a request whose deadline has passed. Returns false if it waits for its result instead.

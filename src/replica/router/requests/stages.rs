@@ -6,7 +6,7 @@ use super::cluster_port::{self, ClusterClients};
 use super::connection::{Loads, RouterConnection};
 use super::connections::Connections;
 use super::indeterminate::Indeterminate;
-use crate::raft::Time;
+use crate::raft::{NodeId, Time};
 use crate::replica::group::admission::offer::RouterQueries;
 use crate::replica::group::admission::route::{Older, Position};
 use crate::replica::group::requests::pending::{
@@ -63,12 +63,14 @@ fn redirect(
 ) -> StageResult {
     let ticket = pending.ticket;
     let other_leader = cluster_port::live_leader(group.raft(), now, view.path);
+    let stand_in = view.cluster_stand_in.filter(|_| view.path.is_none());
+    let target = other_leader.or(stand_in);
     let leads = group.raft().leader() == Some(group.raft().id());
     // For a while after a MOVED, the connection's later requests are redirected too, so that they
     // don't overtake the first. That holds even if this node has become the leader meanwhile.
     let since = if leads { pending.arrived_at } else { now };
     let recent_redirection = view.cluster_clients.redirection_at(since, ticket.connection);
-    if other_leader.is_none() && recent_redirection.is_none() {
+    if target.is_none() && recent_redirection.is_none() {
         return Ok(());
     }
 
@@ -81,9 +83,11 @@ fn redirect(
     if recent_redirection.is_some() && batch_of(&pending.request).is_some_and(has_guards) {
         return Err(Reply::GuardFailed.into());
     }
-    let Some(slot) = cluster_port::slot_to_redirect(pending) else { return Ok(()) };
+    let Some(slot) = cluster_port::slot_to_redirect(pending, stand_in.is_some()) else {
+        return Ok(());
+    };
 
-    let leader_address = other_leader.and_then(|leader| cluster_port::address_of(group, leader));
+    let target_address = target.and_then(|node| cluster_port::address_of(group, node));
     let address = match recent_redirection {
         // The former leader would send the client back here. So the MOVED names this node itself,
         // but only once the client's requests that were on their way have arrived.
@@ -92,7 +96,7 @@ fn redirect(
             return Err(Wait::Redirection.into());
         }
         Some(_) if leads => cluster_port::address_of(group, group.raft().id()),
-        _ => leader_address.clone().or(recent_redirection.map(|last| last.address.clone())),
+        _ => target_address.clone().or(recent_redirection.map(|last| last.address.clone())),
     };
     let Some(address) = &address else { return Ok(()) };
 
@@ -104,12 +108,17 @@ fn redirect(
     if position.pending_write.is_some() {
         return Err(Wait::OwnWrite.into());
     }
-    // The leader doesn't know that a write of this key may still be on its way.
-    if view.indeterminate.holds_back(&pending.request) {
+    // The leader doesn't know that a write of this key may still be on its way. But a node that is cut
+    // off never settles a write in its own log, and that write can't follow one at another leader.
+    let is_held_back = match stand_in {
+        Some(_) => view.indeterminate.holds_back_for_forward(&pending.request),
+        None => view.indeterminate.holds_back(&pending.request),
+    };
+    if is_held_back {
         return Err(Wait::UnknownWrite.into());
     }
 
-    if let Some(address) = leader_address {
+    if let Some(address) = target_address {
         view.cluster_clients.note_redirection(now, ticket.connection, address);
     }
     Err(Moved { slot, address }.reply().into())
@@ -122,7 +131,8 @@ pub struct RouterView<'a> {
     forwarding: &'a Forwarding,
     received: &'a ReceivedForwards,
     waiter_order: &'a mut WaiterOrder,
-    indeterminate: &'a mut Indeterminate,
+    indeterminate: &'a Indeterminate,
+    cluster_stand_in: Option<NodeId>,
     cluster_clients: &'a mut ClusterClients,
     pub waiters: &'a Waiters,
     bundles: &'a Bundles,
@@ -194,7 +204,8 @@ impl Router {
             forwarding: &self.forwarding,
             received: &clients.remote.received,
             waiter_order: &mut clients.waiter_order,
-            indeterminate: &mut clients.indeterminate,
+            indeterminate: &clients.indeterminate,
+            cluster_stand_in: self.sentinel.directory.cluster_stand_in.map(NodeId),
             cluster_clients: &mut clients.cluster_clients,
             waiters: &clients.waiters,
             bundles: &self.bundles,

@@ -12,6 +12,7 @@
 //! | is the forwarded attempt of a blocking command, and waits | after 50 ms |
 //! | waits for its client, blocks, is a task, or runs on the worker | not here |
 //! | is a committed write | only with its result |
+//! | is a blocking pop in flight, whose client still waits | ten seconds after the timeout |
 //! | any other | at the timeout |
 //!
 //! The last quarter has two uses. The BUSY for a forwarded request reaches the follower before that

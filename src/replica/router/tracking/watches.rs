@@ -161,8 +161,8 @@ impl Watches {
             return;
         }
 
-        // An entry has no mark if it began before any key was watched. WATCH sees all of that one.
-        let mut entry = Index(0);
+        // An entry that began in an earlier turn has no mark. A turn that ends it applies no other.
+        let mut entry = applied;
         for event in events {
             match event {
                 Event::Entry { index, .. } => entry = Index(*index),

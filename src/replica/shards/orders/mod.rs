@@ -117,11 +117,17 @@ async fn overview_with_replicas(cx: &TaskContext) -> (Overview, Vec<Vitals>) {
         if shard.nodes.iter().all(|node| node.cluster_port == 0) {
             continue;
         }
-        let Members { mut read_replicas, vitals } = match net.probes.get(&shard.id) {
+        let Members { mut read_replicas, mut vitals } = match net.probes.get(&shard.id) {
             _ if shard.id == overview.own => own_members.clone(),
             Some(probes) => probes.members.clone(),
             None => Members::default(),
         };
+
+        // A stand-in appears as the master, and not as failed, although this node can't reach it.
+        if let Some(stand_in) = net.own.directory.cluster_stand_in {
+            shard.nodes.sort_by_key(|node| node.id != stand_in);
+            vitals.retain(|known| known.node != stand_in);
+        }
 
         // The map may know of a promotion before the next probe does.
         read_replicas.retain(|replica| shard.nodes.iter().all(|voter| voter.id != replica.id));

@@ -1,8 +1,8 @@
 //! Only a request that is alone gets an error code which invites a library to repeat it.
 //!
-//! Libraries decide for a whole pipeline. If its first reply is CLUSTERDOWN, go-redis sends all of it
-//! again. redis-py does so if any reply is LOADING. Both would repeat the writes that have run. So in
-//! a pipeline these codes become BUSY, which they pass on to the application.
+//! Libraries decide for a whole pipeline. If its first reply is CLUSTERDOWN or READONLY, go-redis sends
+//! all of it again. redis-py does so if any reply is LOADING. Both would repeat the writes that
+//! have run. So in a pipeline these codes become BUSY, which they pass on to the application.
 //!
 //! A request is *alone* if, from its arrival until its reply is encoded, its connection has no other
 //! request or input. A transaction is one request.
@@ -14,7 +14,8 @@ use super::replies::Label;
 use crate::protocol::resp::needs_no_login;
 
 /// The beginnings of the errors after which libraries repeat a pipeline.
-const REPEATED_AFTER: [&[u8]; 4] = [b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-TRYAGAIN "];
+const REPEATED_AFTER: [&[u8]; 5] =
+    [b"-CLUSTERDOWN ", b"-LOADING ", b"-MASTERDOWN ", b"-READONLY ", b"-TRYAGAIN "];
 
 /// Counts the requests that have arrived since a connection was last idle.
 #[derive(Debug, Default)]

@@ -158,3 +158,14 @@ fn a_ping_in_a_transaction_that_has_run_invites_no_retry() {
     let replies = server.ask(&client, "MULTI\r\nINCR a\r\nPING\r\nEXEC");
     assert!(replies.contains("*2\r\n:1\r\n-BUSY "), "{replies}");
 }
+
+/// go-redis would repeat the whole pipeline, whose end has run if the import has ended meanwhile.
+#[test]
+fn only_a_lone_write_gets_readonly() {
+    let refusal = || Reply::Error(ErrorKind::Refused, "READONLY import".to_owned());
+    let (_, client) = after_failure("SET a 1\r\n", refusal());
+    assert_eq!(client.read(), "-READONLY import\r\n");
+
+    let (_, client) = after_failure("SET a 1\r\nSET b 1\r\n", refusal());
+    assert_eq!(client.read(), "-BUSY import\r\n".repeat(2));
+}
