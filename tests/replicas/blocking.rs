@@ -475,3 +475,18 @@ fn a_pop_in_flight_ends_when_its_client_hangs_up_or_after_thirteen_seconds() {
         assert!(matches!(cluster.reply(pop), Some(Reply::Error(ErrorKind::Unknown, _))));
     }
 }
+
+/// A node without a leader asks the nodes of other shards to leave, and ends their blocking commands.
+#[test]
+fn a_pop_of_another_shards_client_waits_for_its_outcome_although_it_is_sent_away() {
+    let (mut cluster, [leader, one, another]) = three();
+    run(&mut cluster, "RPUSH q x");
+    cluster.paused.extend([one, another]);
+    let ticket = Ticket { connection: (1 << 60) + 1, number: 0 };
+    let pop = send_with_ticket(&mut cluster, leader, ticket, "BRPOP q 0");
+    cluster.run_ms(3000);
+
+    hang_up(&mut cluster, pop);
+    cluster.run_ms(2000);
+    assert_eq!(cluster.reply(pop), None);
+}

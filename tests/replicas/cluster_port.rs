@@ -423,3 +423,17 @@ fn a_node_that_is_cut_off_does_not_redirect_the_key_of_a_write_that_it_has_forwa
     assert!(is_moved(&cluster.call(follower, CLIENT, increment("other"))));
     assert_eq!(error(&cluster.call(follower, CLIENT, increment("n"))).0, ErrorKind::NoLeader);
 }
+
+/// A client that never pauses would otherwise always have a request waiting, and never see MOVED.
+#[test]
+fn a_request_that_waits_for_a_leader_is_redirected_once_there_is_a_stand_in() {
+    let (mut cluster, [leader, one, another]) = start();
+    cluster.cut(leader, one);
+    cluster.cut(leader, another);
+    cluster.run_ms(2000);
+
+    let asked = cluster.send(leader, CLIENT, increment("n"));
+    cluster.run_ms(10);
+    assert_eq!(cluster.reply(asked), None);
+    assert!(is_moved(&cluster.wait_for(asked)));
+}

@@ -33,7 +33,9 @@ impl Store {
         let seen = slots.last_snapshot(found);
         if walk.needs(key.db, slots.get(found), seen) {
             for item in slots.visit_leaf_of(found, walk.number) {
-                walk.before_write(key.db, item, seen);
+                if walk.needs(key.db, item, seen) {
+                    walk.pieces.push(key.db, item);
+                }
             }
         }
         self.walk = Some(walk);

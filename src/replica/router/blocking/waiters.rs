@@ -30,7 +30,7 @@ use crate::acl::AuthContext;
 use crate::raft::{EntryId, Time};
 use crate::replica::group::requests::between_entries::BetweenEntries;
 use crate::replica::group::requests::pending::PendingRequest;
-use crate::replica::group::{Group, Input, Now, Ticket};
+use crate::replica::group::{Group, Input, Now, RequestSource, Ticket};
 use crate::request::event::Event;
 use crate::request::released::Reason;
 use crate::request::{Answer, Batch, Command, ErrorKind, Key, Reply, Request, Value};
@@ -315,7 +315,11 @@ impl Waiters {
 
     /// Ends the command of a connection because its front end asks for that.
     pub fn unblock(&mut self, connection: u64, how: Unblock) {
-        if let Some(waiter) = self.by_connection.get_mut(&connection) {
+        // A node without a leader sends the clients of other shards away, although they still wait.
+        // Their connections end with their tunnel.
+        if let Some(waiter) = self.by_connection.get_mut(&connection)
+            && RequestSource::of(connection) == RequestSource::Client
+        {
             waiter.has_left |= how == Unblock::Close;
         }
         self.end_soon(connection, how);

@@ -269,14 +269,17 @@ impl Router {
             return false;
         }
 
+        let has_stand_in = self.sentinel.directory.cluster_stand_in.is_some();
         let mut served = BTreeSet::new();
         for place in 0..self.clients.connections.waiting().len() {
             let id = self.clients.connections.waiting()[place];
             // A stale read needs no leader, but may have had to follow a change of subscriptions.
             let follows_change =
                 |queue: &RouterConnection| queue.waits_for == Wait::OwnSubscriptions;
-            let has_no_way =
-                path.is_none() && !self.clients.connections.get(id).is_some_and(follows_change);
+            let is_redirected = has_stand_in && self.clients.cluster_clients.has(id);
+            let has_no_way = path.is_none()
+                && !is_redirected
+                && !self.clients.connections.get(id).is_some_and(follows_change);
             let has_moved = match is_stopped || has_no_way {
                 true => self.dispatch_changes(now, id),
                 false => self.dispatch_connection(now, id, path),

@@ -124,7 +124,9 @@ async fn overview_with_replicas(cx: &TaskContext) -> (Overview, Vec<Vitals>) {
         };
 
         // A stand-in appears as the master, and not as failed, although this node can't reach it.
-        if let Some(stand_in) = net.own.directory.cluster_stand_in {
+        if let Some(stand_in) = net.own.directory.cluster_stand_in
+            && shard.id == overview.own
+        {
             shard.nodes.sort_by_key(|node| node.id != stand_in);
             vitals.retain(|known| known.node != stand_in);
         }
