@@ -5,8 +5,8 @@
 //!
 //! Redis takes the password of its file at each start. Here the users are replicated, so a password that
 //! differs may be an edit, but also the outdated file of one member. The rule is that one node's file
-//! changes only that node: it admits its password at its own ports, and the cluster gets that password
-//! once all members have it. A [`SeenPasswords`] of earlier passwords keeps a retired one from coming back.
+//! changes only that node: it admits its password at its own ports, and that password replaces the old
+//! one once all members have it. A [`SeenPasswords`] of earlier passwords keeps a retired one from coming back.
 //!
 //! The record has salted hashes of the node's last password, and of the last 16 other passwords that its
 //! user has gained. It survives a rebuild and `cached recover`, but not a restore.
@@ -149,14 +149,26 @@ impl Edit {
     }
 }
 
+/// The config files that stand behind an edit, which decide what it may remove.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Consent {
+    /// The file of a node that has been alone since its start. It replaces what that node has had.
+    OnlyNode,
+    /// The files of several members, which are all nodes. They replace the leader's recorded password.
+    AllMembers,
+    /// The files of one shard, or that of a node which has become alone. Other clients may use the
+    /// old password, so it stays.
+    Partial,
+}
+
 /// Returns the edits that give the cluster the password of a node with this verdict, in their order.
-/// Only a node that is alone removes passwords, because the clients of other members may use them.
 pub(crate) fn edits(
     users: &Users,
     start: RequirepassFacts<'_>,
     verdict: PasswordRelation,
-    is_alone: bool,
+    consent: Consent,
 ) -> Vec<Edit> {
+    let is_alone = consent == Consent::OnlyNode;
     match verdict {
         PasswordRelation::Shared => Vec::new(),
         PasswordRelation::Unrequired => {
@@ -172,8 +184,8 @@ pub(crate) fn edits(
             }
             vec![edit]
         }
-        PasswordRelation::Edited if is_alone => replacements(users, start),
-        PasswordRelation::Edited => additions(users, start),
+        PasswordRelation::Edited if consent == Consent::Partial => additions(users, start),
+        PasswordRelation::Edited => replacements(users, start, is_alone),
     }
 }
 
@@ -199,8 +211,8 @@ fn additions(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
     edits
 }
 
-/// Returns the edits that replace the recorded password, or else its successors.
-fn replacements(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
+/// Returns the edits that replace the recorded password, or else its successors if the node is alone.
+fn replacements(users: &Users, start: RequirepassFacts<'_>, is_alone: bool) -> Vec<Edit> {
     let Some(recorded) = start.recorded() else { return additions(users, start) };
     let of_default = recorded.of_user(users, DEFAULT_USER).filter(|_| start.user != DEFAULT_USER);
 
@@ -211,7 +223,8 @@ fn replacements(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
         (None, Some(old)) => vec![Edit::new(start.user, vec![old], start)],
         // The record may be from a start with another user, so it says nothing about this one.
         (Some(_), None) => additions(users, start),
-        // `cachecli passwd` has replaced the recorded password.
+        // `cachecli passwd` has replaced the recorded password. No file names its successors.
+        (None, None) if !is_alone => additions(users, start),
         (None, None) => {
             let user = users.find(start.user.as_bytes());
             let successors = user.map(|user| user.passwords.clone()).unwrap_or_default();
@@ -222,6 +235,7 @@ fn replacements(users: &Users, start: RequirepassFacts<'_>) -> Vec<Edit> {
 
 #[cfg(test)]
 mod tests {
+    use super::Consent::{AllMembers, OnlyNode, Partial};
     use super::*;
     use crate::acl::LocalPassword;
 
@@ -262,9 +276,9 @@ mod tests {
     }
 
     /// Returns the users after all edits of a node, which decides anew after each.
-    fn settle(mut users: Users, start: RequirepassFacts<'_>, is_alone: bool) -> Users {
+    fn settle(mut users: Users, start: RequirepassFacts<'_>, consent: Consent) -> Users {
         for index in 100..103 {
-            match edits(&users, start, decide(&users, start), is_alone).first() {
+            match edits(&users, start, decide(&users, start), consent).first() {
                 Some(edit) => {
                     users = users.changed(index, &edit.to_change(start.password)).unwrap()
                 }
@@ -284,7 +298,7 @@ mod tests {
         use PasswordRelation::{Edited, Shared, Unrequired};
 
         // The columns are the users, the record, the verdict, and the passwords afterwards of a node
-        // that is alone and of one among others.
+        // that is alone and of one in a shard.
         type Texts = &'static [&'static str];
         let cases: [(Texts, Texts, PasswordRelation, Texts, Texts); _] = [
             (&[], &[], Unrequired, &["new"], &[]),
@@ -307,12 +321,45 @@ mod tests {
             (&["default >other"], &["new"], Shared, &["other"], &["other"]),
             (&["default >other"], &["old", "new"], Shared, &["other"], &["other"]),
         ];
-        for (lines, recorded, verdict, when_alone, among_others) in cases {
+        for (lines, recorded, verdict, when_alone, in_a_shard) in cases {
             let record = record(recorded);
             let start = start(DEFAULT_USER, &record);
-            let after = |is_alone| passwords(&settle(users(lines), start, is_alone), DEFAULT_USER);
+            let after = |consent| passwords(&settle(users(lines), start, consent), DEFAULT_USER);
             assert_eq!(decide(&users(lines), start), verdict, "{lines:?} {recorded:?}");
-            assert_eq!([after(true), after(false)], [when_alone, among_others], "{lines:?}");
+            assert_eq!([after(OnlyNode), after(Partial)], [when_alone, in_a_shard], "{lines:?}");
+        }
+    }
+
+    #[test]
+    fn the_files_of_all_members_remove_the_recorded_password_and_no_other() {
+        for (line, recorded, expected) in [
+            ("default >old", &["old"][..], &["new"][..]),
+            ("default >old >other", &["old"], &["other", "new"]),
+            ("default >other", &["old"], &["other", "new"]),
+            ("default >old", &[], &["old", "new"]),
+            ("default >old", &["old", "new"], &["old"]),
+        ] {
+            let record = record(recorded);
+            let after = settle(users(&[line]), start(DEFAULT_USER, &record), AllMembers);
+            assert_eq!(passwords(&after, DEFAULT_USER), expected, "{line} {recorded:?}");
+        }
+    }
+
+    #[test]
+    fn the_node_key_changes_when_a_password_can_no_longer_add_nodes() {
+        let lines = ["default >old >other", "admin on >old >new +@all", "shop on >shop +get"];
+        let before = users(&lines);
+        for (line, is_rotated) in [
+            ("default <other", true),
+            ("admin off", true),
+            ("admin -@all", true),
+            ("default <old", false),
+            ("default resetpass >other >old >more", false),
+            ("shop <shop", false),
+            ("default nopass", false),
+        ] {
+            let after = users(&[&lines[..], &[line]].concat());
+            assert_eq!(after.key_epoch != before.key_epoch, is_rotated, "{line}");
         }
     }
 
@@ -330,9 +377,9 @@ mod tests {
             (&["default >old"], Shared, false),
         ] {
             assert_eq!(decide(&users(lines), start), verdict, "{lines:?}");
-            assert_eq!(settle(users(lines), start, false), users(lines), "{lines:?}");
+            assert_eq!(settle(users(lines), start, AllMembers), users(lines), "{lines:?}");
 
-            let when_alone = settle(users(lines), start, true);
+            let when_alone = settle(users(lines), start, OnlyNode);
             if is_stored {
                 assert_eq!(passwords(&when_alone, DEFAULT_USER), ["new"], "{lines:?}");
                 assert_eq!(when_alone.login_mode(), LoginMode::Required, "{lines:?}");
@@ -350,7 +397,7 @@ mod tests {
             [(&[][..], PasswordRelation::Unrequired), (&["default >old"], PasswordRelation::Shared)]
         {
             assert_eq!(decide(&users(lines), start), verdict);
-            assert_eq!(settle(users(lines), start, true), users(lines));
+            assert_eq!(settle(users(lines), start, OnlyNode), users(lines));
         }
     }
 
@@ -358,11 +405,11 @@ mod tests {
     fn an_edit_changes_only_passwords_and_also_those_of_default() {
         let lines = ["default >old -flushall", "admin on >old +get ~cache:*"];
         let record = record(&["old"]);
-        let after = settle(users(&lines), start("admin", &record), true);
+        let after = settle(users(&lines), start("admin", &record), OnlyNode);
         let expected = users(&["default >new -flushall", "admin on >new +get ~cache:*"]);
         assert!(after.iter().eq(expected.iter()));
 
-        let after = settle(users(&lines), start("admin", &record), false);
+        let after = settle(users(&lines), start("admin", &record), Partial);
         assert_eq!(
             [DEFAULT_USER, "admin"].map(|name| passwords(&after, name)),
             [["old", "new"]; 2]
@@ -376,7 +423,7 @@ mod tests {
             [("default >old", &["old", "new"][..]), ("default >other", &["other"])]
         {
             let after =
-                settle(users(&[of_default, "admin on >old"]), start("admin", &record), false);
+                settle(users(&[of_default, "admin on >old"]), start("admin", &record), AllMembers);
             assert_eq!(passwords(&after, DEFAULT_USER), expected);
         }
     }
@@ -385,7 +432,7 @@ mod tests {
     fn a_start_with_another_user_removes_no_password() {
         let record = record(&["old"]);
         let after =
-            settle(users(&["default >old", "admin on >other"]), start("admin", &record), true);
+            settle(users(&["default >old", "admin on >other"]), start("admin", &record), OnlyNode);
         assert_eq!(passwords(&after, DEFAULT_USER), ["old", "new"]);
         assert_eq!(passwords(&after, "admin"), ["other", "new"]);
     }

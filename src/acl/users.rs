@@ -9,6 +9,7 @@
 //!
 //! The limits in this file decide what an entry does, so they are a part of the log's format.
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
@@ -358,8 +359,7 @@ impl Users {
             new.count_turned_off(self);
         }
 
-        // Any client may have obtained the node key while authentication was off.
-        if self.admits_any_node() && !new.admits_any_node() {
+        if new.needs_new_node_key(self, format) {
             new.key_epoch = index;
         }
 
@@ -368,6 +368,35 @@ impl Users {
             return Err(format!("a cluster can have {MAX_USERS} users with 1 MiB: delete some"));
         }
         Ok(new)
+    }
+
+    /// Whether these users keep out a node that could get the node key from the users `before`. That
+    /// node could otherwise return with the key alone.
+    pub(crate) fn needs_new_node_key(&self, before: &Self, format: Format) -> bool {
+        if self.admits_any_node() {
+            return false;
+        }
+        if before.admits_any_node() {
+            return true;
+        }
+        if !format.has(Stored::RetiringRotatesKey) {
+            return false;
+        }
+
+        let Some(valid) = self.joining_passwords() else { return false };
+        before.joining_passwords().is_none_or(|earlier| !earlier.is_subset(&valid))
+    }
+
+    /// The hashes of the passwords that can add a node; `None` if a user takes any password for that.
+    fn joining_passwords(&self) -> Option<BTreeSet<[u8; 32]>> {
+        let mut hashes = BTreeSet::new();
+        for user in self.iter().filter(|user| user.may_add_nodes()) {
+            if user.needs_no_password {
+                return None;
+            }
+            hashes.extend(user.passwords.iter().map(|password| password.0));
+        }
+        Some(hashes)
     }
 
     /// Increments `times_off` of each user that is off now and was on before. That ends its logins.

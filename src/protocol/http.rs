@@ -56,7 +56,7 @@ pub use json::result as result_json;
 use super::calls::CallCodec;
 use super::node_context::{CommandEvent, NodeContext};
 use super::{Codec, Decoded, Limits, MAX_REQUEST_LINE_BYTES, ProtocolError};
-use crate::acl::Calls;
+use crate::acl::{Calls, Login};
 use crate::request::{Reply, Request};
 use body::Body;
 use head::{Framing, Head, end_of_head};
@@ -203,7 +203,9 @@ impl HttpCodec {
         }
 
         let host = head.host()?;
-        if self.is_loopback {
+        // A page can also reach a node at its outer address, or through a container's published port.
+        let requires_login = node.users().user_of(Login::ANONYMOUS).is_err();
+        if self.is_loopback || !requires_login {
             self.settings.check_host(head, host)?;
         }
 

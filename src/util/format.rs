@@ -287,6 +287,8 @@ table! {
         /// The record of a stream has the expiry time of its oldest idempotent id, and any entry removes
         /// expired ids.
         ExpiringIds = V8,
+        /// A change of the users rotates the node key if it leaves a password unable to add nodes.
+        RetiringRotatesKey = V8,
     }
 }
 

@@ -538,7 +538,7 @@ fn the_prompt_takes_the_same_commands() {
         b"set a 'two words'\n\nget a\nhelp\nget no\nset \"\nget a\nquit\ndel a\n",
     );
     assert!(ran.stdout.contains("OK\n") && ran.stdout.contains("two words\n"), "{ran:?}");
-    assert!(ran.stdout.contains("Remove a member permanently"), "{ran:?}");
+    assert!(ran.stdout.contains("Remove a member"), "{ran:?}");
     assert!(ran.stderr.contains("no such key: no"), "{ran:?}");
     assert!(ran.stderr.contains("a quote is not closed"), "{ran:?}");
     assert!(ran.stderr.contains("line 5 has failed with exit code 1\n"), "{ran:?}");

@@ -125,6 +125,7 @@ logs! {
     shared_field_names,
     weights_in_sessions,
     expiring_ids,
+    retiring_rotates_key,
 }
 
 /// A session stores neither a large reply nor the error that replaces it. So in format 1, the limit

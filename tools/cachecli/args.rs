@@ -360,7 +360,9 @@ pub enum Command {
         #[arg(value_parser = node)]
         name: String,
     },
-    /// Remove a member permanently
+    /// Remove a member
+    ///
+    /// The node can join again. To keep its machine out, also retire each password that it knew.
     Leave {
         /// The member's name, or one of its addresses
         #[arg(value_parser = node)]

@@ -215,10 +215,8 @@ impl Fsm {
         let secret = Secret::decode(&mut reader)?;
         let users = Users::decode(&mut reader)?;
         if users.hash() != self.users.with_key_epoch(0).hash() {
-            // While the shard ran without authentication, any outsider may have obtained the node
-            // key.
-            let enables_auth = self.users.admits_any_node() && !users.admits_any_node();
-            let epoch = if enables_auth { self.applied + 1 } else { self.users.key_epoch };
+            let needs_new_key = users.needs_new_node_key(&self.users, self.format);
+            let epoch = if needs_new_key { self.applied + 1 } else { self.users.key_epoch };
             self.users = users.with_key_epoch(epoch).into();
         }
 

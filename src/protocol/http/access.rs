@@ -24,7 +24,7 @@ use crate::request::security::DEFAULT_USER;
 pub struct HttpSettings {
     /// Whether `/metrics` and `/ready` need no login.
     pub is_monitoring_open: bool,
-    /// The names under which browsers may reach the node over loopback.
+    /// The names under which browsers may reach the node over loopback, or without a login.
     pub hosts: Vec<String>,
 }
 
@@ -44,8 +44,8 @@ impl HttpSettings {
         }
     }
 
-    /// Refuses a browser that has reached a loopback address under an unknown name. Without this, a
-    /// web page could point its own name at that address and read the replies (DNS rebinding).
+    /// Refuses a browser that has reached the node under an unknown name. Without this, a web page
+    /// could point its own name at the node's address and read the replies (DNS rebinding).
     pub(super) fn check_host(&self, head: &Head, host: &str) -> Result<(), Response> {
         if !is_from_browser(head) {
             return Ok(());

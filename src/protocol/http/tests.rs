@@ -472,7 +472,9 @@ fn the_format_of_metrics_follows_the_weights_in_accept() {
 #[test]
 fn the_host_must_be_valid_and_known_to_a_browser() {
     let status = |target: &str, host: &str| {
-        let mut codec = HttpCodec::of_client(Limits::default(), Arc::default(), true);
+        // The node requires no login, so it checks the requests from other addresses too.
+        let is_loopback = false;
+        let mut codec = HttpCodec::of_client(Limits::default(), Arc::default(), is_loopback);
         let request = format!("GET {target} HTTP/1.1\r\nHost: {host}\r\n\r\n");
         let mut input = BytesMut::from(request.as_bytes());
         let Ok(Some(Decoded::EncodedReply(bytes))) = codec.decode(&mut input) else { panic!() };

@@ -149,6 +149,12 @@ impl Core {
         self.raft.format().unwrap_or(self.fsm.format())
     }
 
+    /// The stamp for a change of the users that a node makes by itself. It leaves log time at 0, which
+    /// shows that no client has ever written, so that the node may still move to another cluster.
+    pub fn own_change_stamp_ms(&self, now: Now) -> u64 {
+        if self.fsm.log_time_ms() == 0 { 0 } else { self.log_time_ms(now) }
+    }
+
     /// Proposes an entry of the node's own, which is stamped with the current log time. Returns
     /// `None` if the log takes no entry now.
     pub fn propose(&mut self, now: Now, action: Action) -> Option<EntryId> {
@@ -166,7 +172,11 @@ impl Core {
             return None;
         }
 
-        let proposal = Proposal { stamp_ms: self.log_time_ms(now), action };
+        let stamp_ms = match action {
+            Action::Secure { .. } => self.own_change_stamp_ms(now),
+            _ => self.log_time_ms(now),
+        };
+        let proposal = Proposal { stamp_ms, action };
         let is_bundle = false;
         let (entry, _) = self.append(None, proposal, is_bundle).ok()?;
         Some(entry)

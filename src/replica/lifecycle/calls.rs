@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | no cluster | it listens before it bootstraps one | it bootstraps none |
 //! | an unused cluster | it listens, and requests wait | it moves to the caller, or refuses requests |
-//! | data or other members | it serves at once | it serves, and its status has a warning |
+//! | data or other members | it serves, unless it has [rivals](super::rivals) | it serves, and its status has a warning |
 //!
 //! An unused node listens after every start, because it may have stopped before the first call.
 //! Calls need no proof, because a node that has lost its disk can check none. Those of other shards
@@ -181,7 +181,8 @@ impl Calls {
                       names this node by mistake, or else, if that one has the right data, start \
                       this node with a new, empty data directory and that address in --join";
         if self.hold == Some(Hold::Refuse) {
-            return Some(warnings::blocked_by_other_cluster(caller, advice));
+            let conflict = format!("{caller} calls this node");
+            return Some(warnings::blocked_by_other_cluster(conflict, advice));
         }
         Some(warnings::called_by_other_cluster(caller, advice))
     }

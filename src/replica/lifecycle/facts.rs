@@ -13,6 +13,9 @@ pub struct LifecycleFacts {
     pub holdings: Option<Holdings>,
     /// Whether the node has a log entry or a snapshot.
     pub has_log: bool,
+    pub is_only_member: bool,
+    /// The number of keys that the applied entries have left.
+    pub keys: u64,
     pub has_leader: bool,
     /// Whether the node has a leader, and has applied its whole log.
     pub has_caught_up: bool,

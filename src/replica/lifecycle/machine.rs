@@ -19,6 +19,7 @@
 //!   at least once a second. A call from another cluster, or with another seed, counts for 10 s.
 //! - A node *listens* for calls during its first 1.5 s.
 //! - A cluster is *unused* while it has one member and was never written to.
+//! - A cluster's only member doesn't serve beside [another cluster of its list](super::rivals).
 //!
 //! # When a node creates a cluster
 //!
@@ -57,6 +58,7 @@ use super::decision::{
 use super::facts::LifecycleFacts;
 use super::join_list::JoinList;
 use super::plan::{DiscoverySettings, StartFlags, Way};
+use super::rivals::Rivals;
 use crate::raft::{ClusterId, Membership, NodeId, Time};
 use crate::replica::peer::{JoinStage, JoinState};
 use crate::request::warnings::{self, Warning};
@@ -66,8 +68,8 @@ pub use leaving::{Invitation, Restart, UNPROVED};
 const FIRST_WAIT: Duration = Duration::from_millis(100);
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
-/// The longest pause of a member with data, whose surveys only lead to warnings and to fewer calls.
-const LONGEST_WAIT_WITH_DATA: Duration = Duration::from_secs(60);
+/// The longest pause of one of several members, whose surveys only lead to warnings and to fewer calls.
+const LONGEST_WAIT_AMONG_MEMBERS: Duration = Duration::from_secs(60);
 
 /// The pause of a restored node.
 const RESTORED_WAIT: Duration = Duration::from_millis(200);
@@ -165,6 +167,9 @@ pub struct Lifecycle {
     stage: JoinStage,
     list: JoinList,
     calls: Calls,
+    rivals: Rivals,
+    /// Whether the last turn has refused requests.
+    is_refusing: bool,
     left_out: LeftOut,
     /// The number of nodes that this one is inviting.
     inviting: usize,
@@ -210,6 +215,8 @@ impl Lifecycle {
             stage,
             list: JoinList::new(discovery.list.clone()),
             calls: Calls::listening_until(now + listens_for),
+            rivals: Rivals::new(cluster.is_some() && !discovery.list.is_empty()),
+            is_refusing: false,
             left_out: LeftOut::default(),
             inviting: 0,
             warning: None,
@@ -387,9 +394,10 @@ impl Lifecycle {
         // Each pause is as long as all earlier ones together. While many nodes start, a survey for
         // each new link would delay the other links.
         if holdings == Holdings::Data
+            && !facts.is_only_member
             && let Some(last) = surveyed_at
         {
-            let pause = last.since(self.since).clamp(LONGEST_WAIT, LONGEST_WAIT_WITH_DATA);
+            let pause = last.since(self.since).clamp(LONGEST_WAIT, LONGEST_WAIT_AMONG_MEMBERS);
             if facts.now < last + pause {
                 return None;
             }
@@ -401,13 +409,22 @@ impl Lifecycle {
 
     /// Decides whether a member stays in its cluster.
     fn review_list(&mut self, facts: LifecycleFacts, answers: Vec<Answer>) {
-        let (Some(cluster), Some(holdings)) = (self.origin.cluster, facts.holdings) else { return };
+        let Some(cluster) = self.origin.cluster else { return };
+        let answers = self.without_original(answers);
+        let has_password = self.own.is_closed || facts.has_authentication;
+        let trusted = answers.iter().filter(|answer| answer.is_proved || !has_password);
+        self.rivals.end_survey(cluster, trusted);
+
+        let Some(holdings) = facts.holdings else { return };
         let own = Own { is_closed: facts.has_authentication, ..self.own };
-        match review(own, cluster.0, holdings, &self.without_original(answers)) {
+        match review(own, cluster.0, holdings, &answers) {
             Review::Stay => self.warning = None,
             Review::Warn(warning) => {
                 self.warning = Some(warning);
-                self.log_warning();
+                // A node that refuses requests has another warning, with other advice.
+                if !self.rivals.may_conflict(facts) {
+                    self.log_warning();
+                }
             }
             // The next start would set the directory aside again, whatever it holds by then.
             Review::StartOver(_) if self.beginning.discovery.is_rebuilding => {}

@@ -11,6 +11,7 @@
 //! | [`decision`] | what follows from the answers to one survey of the `--join` list |
 //! | `join_list` | which listed addresses this node calls |
 //! | `calls`, `shard_calls`, `unlinked_shards` | what follows from the calls of other nodes |
+//! | `rivals` | whether the only member of a cluster serves, although its list leads to another cluster |
 //! | `facts` | nothing: it has what these rules need to know about the node's group |
 
 pub(crate) mod calls;
@@ -19,6 +20,7 @@ pub(crate) mod facts;
 pub(crate) mod join_list;
 pub(crate) mod machine;
 pub(crate) mod plan;
+mod rivals;
 mod shard_calls;
 #[cfg(test)]
 mod tests;

@@ -71,6 +71,7 @@ impl ShardCalls {
         if facts.was_written {
             return Some(warnings::called_by_other_cluster(&self.caller, advice));
         }
-        Some(warnings::blocked_by_other_cluster(&self.caller, advice))
+        let conflict = format!("{} calls this node", self.caller);
+        Some(warnings::blocked_by_other_cluster(conflict, advice))
     }
 }

@@ -223,10 +223,12 @@ catalogue! {
         "" "{caller} calls this node, which belongs to another cluster: {advice}"
         => "This may be split brain. Find out which of the two clusters has the data that you \
          need, before you stop either.";
-    BlockedByOtherCluster = blocked_by_other_cluster(caller, advice), Critical:
-        "" "not serving: {caller} calls this node, which belongs to another cluster: {advice}"
-        => "This node may have lost its disk, because another cluster contacts it. Join it to that \
-         cluster, or restore its shard. Stop the other cluster only if it was replaced.";
+    BlockedByOtherCluster = blocked_by_other_cluster(conflict, advice), Critical:
+        "" "not serving: {conflict}, which belongs to another cluster: {advice}"
+        => "Another cluster contacts this node, or answers at its --join list. If this node has \
+         lost its disk or had a trial run, move its data directory aside and start it with --join, \
+         or restore its shard. If it has the right data, stop the other cluster, and restart this \
+         node.";
     ReadReplicaFlagMissing = read_replica_flag_missing(), Warning:
         "this node is a read replica"
         " although it lacks --read-replica, which applies only at the first join: add the flag, \

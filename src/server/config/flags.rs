@@ -155,7 +155,7 @@ pub struct Flags {
     #[arg(help_heading = "Security")]
     pub(super) monitoring: String,
 
-    /// A host name that browsers may use over loopback.
+    /// A host name that browsers may use over loopback or without a login.
     ///
     /// An example is the name of a reverse proxy. Can be given several times.
     #[arg(long, env = "CACHED_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]

@@ -109,6 +109,8 @@ impl TryFrom<Flags> for Settings {
             advertised.as_deref().or(bound.as_deref()).map_or(0, address::port_of)
         };
 
+        let hosts = elements(&flags.http_host).chain([&*advertise]).map(str::to_owned).collect();
+
         let mut settings = Self {
             is_named: flags.id.is_some(),
             // The id 0 stands for an unknown process instance.
@@ -134,10 +136,7 @@ impl TryFrom<Flags> for Settings {
             tls: Tls::load_with(flags.tls, other_tls_files)
                 .map_err(|error| format!("cannot use TLS: {error}"))?,
             credentials,
-            http: HttpSettings {
-                is_monitoring_open: flags.monitoring == "open",
-                hosts: elements(&flags.http_host).map(str::to_owned).collect(),
-            },
+            http: HttpSettings { is_monitoring_open: flags.monitoring == "open", hosts },
             data_dir: flags.data_dir,
             read_mode: match flags.read_mode {
                 ReadModeFlag::Lease => ReadMode::Lease,

@@ -135,7 +135,12 @@ impl Driver {
                 timeout(duration, self.wake.notified()).await.ok();
                 return Ok(Event::Woke);
             }
-            LifecycleAction::Survey => return Ok(Event::Surveyed(self.survey().await)),
+            LifecycleAction::Survey => {
+                let answers = self.survey().await;
+                // Requests may be waiting for this survey.
+                self.peers.inbox.request_turn();
+                return Ok(Event::Surveyed(answers));
+            }
             LifecycleAction::SurveyWithSeed => {
                 return self.survey_with_seed().await.map(Event::Surveyed);
             }

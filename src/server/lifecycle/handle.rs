@@ -53,6 +53,8 @@ pub(crate) fn facts_of(group: &Group) -> LifecycleFacts {
         now: platform::now().time,
         holdings: holdings(group),
         has_log: !raft.membership().is_empty(),
+        is_only_member: is_only_member(group),
+        keys: group.fsm().keys(),
         has_leader: raft.leader().is_some(),
         has_caught_up: group.has_applied_all_requests() && group.is_current(),
         was_written: was_written(group),

@@ -13,16 +13,13 @@ pub mod restore;
 pub mod rewind;
 
 use std::ffi::OsString;
-use std::path::Path;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, Parser, Subcommand};
 
-use super::config::redis::data::EarlierStart;
 use super::config::{Flags, other_servers, redis};
 use super::demo::Demo;
 use super::disk::set_aside;
-use super::disk::start_record::StartRecord;
 use crate::util::command_line;
 
 /// Shown when an argument is unknown, for example in `cached start` or `cached --config FILE`.
@@ -49,7 +46,7 @@ impl CommandLine {
         let translated = other_servers::translate(args)?;
         let args = translated.as_deref().unwrap_or(args);
 
-        let parsed = match redis::parse(&command, args, find_earlier_start) {
+        let parsed = match redis::parse(&command, args, set_aside::has_been_used) {
             Ok(Some(flags)) => Ok(Self { command: None, flags }),
             Ok(None) => Self::parse_own(command, args),
             Err(error) => Err(error),
@@ -83,16 +80,6 @@ impl CommandLine {
         }
         Ok(parsed)
     }
-}
-
-/// Returns `None` unless a node has used this data directory.
-fn find_earlier_start(data_dir: &Path) -> Option<EarlierStart> {
-    if !set_aside::has_been_used(data_dir) {
-        return None;
-    }
-
-    let instance_name = StartRecord::load(data_dir).map(|record| record.instance_name);
-    Some(EarlierStart { instance_name })
 }
 
 #[derive(Debug, Subcommand)]

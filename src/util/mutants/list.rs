@@ -468,6 +468,14 @@ mutants_of_replication_and! {
     VoterAgreesWhileCalled,
     /// A copy calls the nodes of its original.
     CopyCallsOriginal,
+    /// The only member of a cluster serves although its list leads to another cluster.
+    RivalsIgnored,
+    /// The old `requirepass` stays valid after all members have restarted with a new one.
+    MembersKeepOldPassword,
+    /// The node key stays when a password is retired.
+    RetiringKeepsKey,
+    /// Retiring a password rotates the node key in format 7 too.
+    OldRetiringRotatesKey,
     /// A listed address isn't called if a member has ever answered there.
     DisconnectedMemberSpared,
     /// A node creates the cluster that it has offered, although it was called since.

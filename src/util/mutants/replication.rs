@@ -310,7 +310,7 @@ macro_rules! mutants_of_replication_and {
         ReplacedPasswordKept,
         /// One member's edit adds its password for all.
         EditNeedsNoTags,
-        /// A start removes a password although the cluster has several members.
+        /// A start removes other passwords than the recorded one, or does so in a shard.
         EditRemovesAmongMembers,
         /// A start requires its password although other members serve clients without one.
         PasswordRequiredAmongMembers,

@@ -4,7 +4,6 @@ use std::fs;
 use std::process::{Command, Stdio};
 
 use raftcache::request::warnings::{Kind, Warning};
-use raftcache::tls::Authority;
 
 use super::{Site, wait_reply};
 use crate::differential::ask;
@@ -102,44 +101,30 @@ fn a_refused_flag_in_valkeys_variable_stops_a_first_start() {
 }
 
 #[test]
-fn a_node_with_data_skips_the_flags_that_would_stop_it_or_hide_its_data() {
+fn a_node_with_data_refuses_the_flags_that_it_would_refuse_at_first_or_that_hide_its_data() {
     let mut site = Site::new();
     wait_reply(&mut start_with_extra(&mut site, &[], ""), "SET key value", "+OK");
+    site.stop();
     fs::create_dir(site.path("other")).unwrap();
 
-    let harmful = [
-        "--dir other",
-        "--data-dir other",
-        "--dbfilename other.rdb",
-        "--unixsocket socket",
-        "--user default on >sesame ~* +@all",
-        "--requirepass open sesame",
-        "--unknown=sesame",
-        "--logfile absent/log",
-        "--tls-ca absent",
-        "--bind 192.0.2.1",
-        "--version",
-    ];
-    let extra = format!("--timeout 77 {} --maxmemory-policy allkeys-lru", harmful.join(" "));
-    let mut client = start_with_extra(&mut site, &[], &extra);
+    let error = error_of(in_image(&site, &[], EXTRA_FLAGS, "--requirepass sesame yes"));
+    assert!(error.contains(EXTRA_FLAGS) && !error.contains("sesame"), "{error}");
+    let error = error_of(in_image(&site, &[], EXTRA_FLAGS, "--dbfilename other.rdb"));
+    assert!(error.contains("other.rdb"), "{error}");
+    for extra in ["--dir other", "--data-dir other"] {
+        let error = error_of(in_image(&site, &[], EXTRA_FLAGS, extra));
+        assert!(error.contains("raftcache has the data") && error.contains("other"), "{error}");
+    }
+
+    let mut client = start_with_extra(&mut site, &[], "--dir . --timeout 77");
     wait_reply(&mut client, "GET key", "$value");
     wait_reply(&mut client, "CONFIG GET timeout", "$77");
-    wait_reply(&mut client, "CONFIG GET maxmemory-policy", "allkeys-lru");
-
-    for flag in harmful {
-        let name = flag.split([' ', '=']).next().unwrap();
-        site.wait_log(&format!("skips {name} in {EXTRA_FLAGS}: "));
-    }
-    let log = site.stderr();
-    assert!(log.matches(" skips ").count() == harmful.len() && !log.contains("sesame"), "{log}");
-    assert!(log.contains("keeps no client out"), "{log}");
-    assert!(!printed_data_dir(in_image(&site, &[], EXTRA_FLAGS, &extra)).contains("other"));
 
     // A node that starts over as a new one has only an empty folder left.
     site.stop();
     fs::rename(site.path("raftcache"), site.path("raftcache.old-1")).unwrap();
     fs::create_dir(site.path("raftcache")).unwrap();
-    assert!(!printed_data_dir(in_image(&site, &[], EXTRA_FLAGS, &extra)).contains("other"));
+    assert!(error_of(in_image(&site, &[], EXTRA_FLAGS, "--dir other")).contains(EXTRA_FLAGS));
 }
 
 #[test]
@@ -151,32 +136,7 @@ fn the_flags_of_a_first_start_still_hold_once_the_node_has_data() {
     fs::remove_file(site.path("log")).unwrap();
 
     wait_reply(&mut start_with_extra(&mut site, &[], &extra), "GET key", "$value");
-    assert!(site.path("log").exists() && !site.stderr().contains("skips"), "{}", site.stderr());
-}
-
-#[test]
-fn a_skipped_flag_takes_no_flags_with_it_that_need_one_another() {
-    let mut site = Site::new();
-    wait_reply(&mut start_with_extra(&mut site, &[], ""), "SET key value", "+OK");
-
-    let ca = Authority::create().unwrap();
-    fs::write(site.path("ca"), &ca.certificate).unwrap();
-    fs::write(site.path("ca-key"), &ca.key).unwrap();
-    let ca = Authority::load(&site.path("ca"), &site.path("ca-key")).unwrap();
-    let issued = ca.issue("node", std::slice::from_ref(&site.host), 1).unwrap();
-    fs::write(site.path("cert"), &issued.certificate).unwrap();
-    fs::write(site.path("key"), &issued.key).unwrap();
-
-    let extra = format!(
-        "--port 0 --tls-port {} --unixsocket socket --tls-cert-file cert --tls-key-file key \
-         --tls-auth-clients no",
-        site.port,
-    );
-    start_with_extra(&mut site, &[], &extra);
-    site.wait_log("skips --unixsocket");
-    assert_eq!(site.stderr().matches(" skips ").count(), 1, "{}", site.stderr());
-    let output = site.cachecli("", &["--tls-ca", "ca", "get", "key"]);
-    assert!(output.stdout.starts_with(b"value"), "{output:?}");
+    assert!(site.path("log").exists());
 }
 
 #[test]

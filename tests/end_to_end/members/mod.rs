@@ -7,3 +7,4 @@ mod membership;
 mod other_machines;
 mod read_replicas;
 mod rebuilds;
+mod trial_runs;

@@ -17,6 +17,7 @@ use raftcache::util::format::Program;
 use spake2::{Ed25519Group, Identity, Spake2};
 use tokio::task::LocalSet;
 
+use super::requirepass::{add_password, cli};
 use crate::support::processes::load::Load;
 use crate::support::processes::{
     Cluster, Node, PATIENCE, cachecli_command, cached, contents, eventually,
@@ -206,6 +207,25 @@ fn an_administrator_adds_a_waiting_node_that_a_stranger_cannot_take() {
         assert_eq!(keys(&cluster.nodes[number]), keys(&cluster.nodes[0]));
         wait_voter(&cluster.nodes[number]);
     }
+}
+
+#[test]
+fn a_removed_node_does_not_return_with_its_key_once_its_password_is_retired() {
+    let mut cluster = start_with_auth(2);
+    let old_keys = keys(&cluster.nodes[1]);
+    cli(&cluster.nodes[0], PASSWORD, &["leave", "node2"], 0);
+    cluster.nodes[1].wait_for_end();
+    let mut removed = cluster.nodes.pop().unwrap();
+
+    add_password(&cluster.nodes[0], PASSWORD, "new");
+    assert_eq!(keys(&cluster.nodes[0]), old_keys);
+    cli(&cluster.nodes[0], "new", &["passwd", "--retire"], 0);
+    wait_new_key(&cluster, &old_keys);
+
+    removed.flags.push("--rebuild".to_owned());
+    removed.start_afresh();
+    removed.wait_log("password is wrong");
+    assert!(!cli(&cluster.nodes[0], "new", &["members"], 0).contains("node2"));
 }
 
 #[test]

@@ -194,19 +194,36 @@ fn a_member_that_loses_its_disk_during_a_rollout_rejoins_with_the_new_password()
     node.join = list;
     node.flags.push("--rebuild".to_owned());
     roll_out(&mut cluster.nodes[2..], "new");
-    wait_warnings(&cluster.nodes[0], "new", &[Kind::OldPasswordValid]);
+    wait_only_password(&cluster, "new", "old");
+}
+
+/// Waits until all nodes refuse the old password, and have no warning.
+pub fn wait_only_password(cluster: &Cluster, new: &str, old: &str) {
+    for node in &cluster.nodes {
+        wait_warnings(node, new, &[]);
+        assert!(!admits(node, old), "{}", node.name);
+    }
+}
+
+#[test]
+fn the_old_password_ends_with_the_last_restart_and_not_with_a_mistyped_file() {
+    let mut cluster = three_with("old");
+    roll_out(&mut cluster.nodes[..2], "new");
+    roll_out(&mut cluster.nodes[2..], "nwe");
+    for node in &cluster.nodes {
+        wait_warnings(node, "old", &[Kind::PasswordOnlyHere]);
+        wait_served(node, "old");
+    }
+
+    roll_out(&mut cluster.nodes[2..], "new");
+    wait_only_password(&cluster, "new", "old");
 }
 
 #[test]
 fn an_outdated_file_brings_a_retired_password_back_only_at_its_own_node() {
     let mut cluster = three_with("leaked");
     roll_out(&mut cluster.nodes, "current");
-    for node in &cluster.nodes {
-        let warning = wait_warnings(node, "current", &[Kind::OldPasswordValid]);
-        assert!(warning.contains("has 2") && !warning.contains("earlier"), "{warning}");
-    }
-    cli(&cluster.nodes[0], "current", &["passwd", "--retire"], 0);
-    assert!(cluster.nodes.iter().all(|node| !admits(node, "leaked")));
+    wait_only_password(&cluster, "current", "leaked");
 
     eventually("the node has recorded both", || {
         let log = cluster.nodes[2].log();

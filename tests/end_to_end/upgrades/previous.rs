@@ -151,12 +151,11 @@ fn a_password_changes_by_the_restarts_of_an_upgrade_and_its_record_survives_a_do
     cluster.nodes.iter_mut().for_each(|node| node.program = CACHED.into());
     requirepass::roll_out(&mut cluster.nodes[..2], "new");
     for node in &cluster.nodes {
-        requirepass::wait_warnings(node, "old", &[Kind::OldPasswordValid]);
         eventually("the node has recorded both", || {
             if node.log().matches("has recorded").count() == 2 { Ok(()) } else { Err(node.log()) }
         });
     }
-    requirepass::cli(&cluster.nodes[0], "new", &["passwd", "--retire"], 0);
+    assert!(cluster.nodes.iter().all(|node| !requirepass::admits(node, "old")));
 
     // The release takes a further password for an edit only if it can read the record.
     cluster.nodes[0].program = released("cached");

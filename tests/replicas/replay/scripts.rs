@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use raftcache::fsm::Action;
-use raftcache::request::security::Rule;
+use raftcache::request::security::{PasswordHash, Rule};
 use raftcache::request::shards::{Change, Map, Move, Shard, ShardId, Slots, slot_of};
 use raftcache::request::{Answer, Call, Command, Key, Reply, SecurityChange, Value};
 use raftcache::util::encoding::Wire;
@@ -448,5 +448,17 @@ pub fn expiring_ids(log: &mut Recorder) {
         log.call("XADD stream IDMP producer id * field value");
         log.end_section();
         log.propose(Action::Tick);
+    });
+}
+
+/// In format 7, the node key stays when a password is replaced.
+pub fn retiring_rotates_key(log: &mut Recorder) {
+    log.around(Format::V8, |log| {
+        for password in ["first", "second"] {
+            let added = Rule::AddPassword(PasswordHash::of(password.as_bytes()));
+            let rules = vec![Rule::ResetPasswords, added];
+            let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
+            log.propose(Action::Secure { change, by: None });
+        }
     });
 }

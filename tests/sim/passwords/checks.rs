@@ -42,6 +42,8 @@ pub struct Witness {
     last_valid: Option<BTreeSet<Password>>,
     /// All passwords that any of its processes has found in its users.
     ever_valid: BTreeSet<Password>,
+    /// The passwords that it has run with while its user had them.
+    ever_own: BTreeSet<Password>,
     /// The last time at which each of its nodes ran with each password.
     ran_with: BTreeMap<(NodeId, Password), u64>,
     /// The hash of the users for clients, and whether it served, when logins were last tried.
@@ -173,6 +175,7 @@ impl World {
         }
         let valid = valid_in(users, files.user, &self.passwords.all);
         witness.ever_valid.extend(&valid);
+        witness.ever_own.extend(files.at_start.filter(|own| valid.contains(own)));
         if serves {
             witness.note_valid(files.at_start, valid);
         } else {
@@ -243,10 +246,21 @@ impl World {
         let mode = leader.router.group().users().login_mode();
         assert_eq!(mode, LoginMode::Required, "a start locks out the clients of other members");
         assert_eq!(self.shard, 0, "a further shard changes the users");
-        let [Rule::AddPassword(hash)] = rules[..] else { panic!("a start removes a password") };
+        let [removed @ .., Rule::AddPassword(hash)] = &rules[..] else { panic!("{rules:?}") };
 
-        let password =
-            Password(self.passwords.all.iter().position(|&known| known == hash).unwrap());
+        // The leader may remove only a password that it has run with and has seen in force.
+        let witness = &self.machines[number].redis.as_ref().unwrap().witness;
+        let was_own = |hash| {
+            let password = Password(self.passwords.all.iter().position(|&it| it == hash).unwrap());
+            witness.ever_own.contains(&password)
+        };
+        match *removed {
+            [] => {}
+            [Rule::RemovePassword(old)] if was_own(old) && !self.plan.has_shards() => {}
+            _ => panic!("a start removes a password that the leader's file never had"),
+        }
+
+        let password = Password(self.passwords.all.iter().position(|known| known == hash).unwrap());
         for (node, member) in members.iter() {
             let mut all_files = self.machines.iter().filter_map(|machine| machine.redis.as_ref());
             let ran_at = all_files.find_map(|files| files.witness.ran_with.get(&(node, password)));

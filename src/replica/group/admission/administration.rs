@@ -56,7 +56,12 @@ impl Group {
             unreachable!("only a batch runs before its entry")
         };
         let write = self.check_write(now, pending, caller.origin(pending.ticket), cost)?;
-        let stamp_ms = self.core.log_time_ms(now);
+        let is_own_rotation = pending.auth.calls == Calls::Exempt
+            && matches!(pending.request, Request::Secure(SecurityChange::NewNodeKey));
+        let stamp_ms = match is_own_rotation {
+            true => self.core.own_change_stamp_ms(now),
+            false => self.core.log_time_ms(now),
+        };
         self.append_write(now, write, action, stamp_ms).map(Taken::Appended)
     }
 

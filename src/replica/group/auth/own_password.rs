@@ -10,7 +10,9 @@
 
 use std::sync::Arc;
 
-use crate::acl::requirepass::{self, Edit, PasswordRelation, RequirepassFacts, SeenPasswords};
+use crate::acl::requirepass::{
+    self, Consent, Edit, PasswordRelation, RequirepassFacts, SeenPasswords,
+};
 use crate::acl::{LocalPassword, Users};
 use crate::raft::ClusterId;
 use crate::replica::group::config::Requirepass;
@@ -24,6 +26,7 @@ struct PasswordFacts {
     cluster: Option<ClusterId>,
     is_caught_up: bool,
     is_only_member: bool,
+    has_shards: bool,
 }
 
 /// See the [module](self).
@@ -69,6 +72,7 @@ impl OwnPassword {
             cluster: core.config.cluster,
             is_caught_up: is_caught_up && !users.is_provisional(),
             is_only_member: is_only_member(core),
+            has_shards: has_shards(core),
         };
         if self.facts.replace(facts) == Some(facts) {
             return None;
@@ -147,16 +151,25 @@ impl OwnPassword {
         // A node that has become alone since its start, or has served with the cluster's passwords,
         // may have clients that use those.
         let is_alone = facts.is_only_member && self.was_alone != Some(false) && !self.is_settled;
+        let consent = if is_alone {
+            Consent::OnlyNode
+        } else if facts.is_only_member || facts.has_shards {
+            Consent::Partial
+        } else {
+            Consent::AllMembers
+        };
         self.is_settled |= facts.is_caught_up && verdict == PasswordRelation::Shared;
-        self.edits = requirepass::edits(users, start, verdict, is_alone);
+        self.edits = requirepass::edits(users, start, verdict, consent);
 
         self.local_users = None;
         if verdict != PasswordRelation::Shared {
+            // Among several members, the old password has to work until the last one has restarted.
+            let removed = if is_alone { removed_by(&self.edits) } else { Vec::new() };
             let local = LocalPassword {
                 user: user.clone(),
                 hash: *password,
                 is_cluster_open: verdict == PasswordRelation::Unrequired,
-                removed: removed_by(&self.edits),
+                removed,
             };
             self.local_users = Some(Arc::new(users.with_local_password(local)));
         }
@@ -205,8 +218,11 @@ fn warn_of_removed_requirepass(core: &Core, record: &SeenPasswords) {
 /// Whether this node is the only member of a cluster without shards.
 pub fn is_only_member(core: &Core) -> bool {
     let members = core.raft.membership().iter().map(|(node, _)| node);
-    let has_shards = core.fsm.is_sharded() || core.config.shard.is_some();
-    members.eq([core.raft.id()]) && !has_shards
+    members.eq([core.raft.id()]) && !has_shards(core)
+}
+
+fn has_shards(core: &Core) -> bool {
+    core.fsm.is_sharded() || core.config.shard.is_some()
 }
 
 fn passwords_of_own_user(core: &Core) -> Vec<PasswordHash> {

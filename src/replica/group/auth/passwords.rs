@@ -2,7 +2,7 @@
 //!
 //! A node's password becomes that of a cluster which the node bootstraps. Later, a node whose
 //! `requirepass` was [edited](super::own_password) sends a *tag* of it to the other members. The leader
-//! adds the password once all members have sent the tag that it has itself.
+//! makes its edit once all members have sent the tag that it has itself.
 //!
 //! So one member that knows a password as retired keeps it from coming back. The only member of a
 //! cluster needs no tags, and stores a first password too. In all other cases, a difference causes a

@@ -92,15 +92,25 @@ impl Lifecycle {
 
     /// Decides before a turn which requests the node serves.
     pub fn restrict(&mut self, facts: LifecycleFacts) -> Restrictions {
-        let has_refused = self.calls.hold == Some(Hold::Refuse);
-        let restrictions = self.calls.restrict(self.origin, facts);
-        if restrictions.hold == Some(Hold::Refuse)
-            && !has_refused
-            && let Some(warning) = self.calls.warning(self.origin, facts)
+        let mut restrictions = self.calls.restrict(self.origin, facts);
+        let of_rivals = self.rivals.hold(facts);
+        if restrictions.hold.is_none() || of_rivals == Some(Hold::Refuse) {
+            restrictions.hold = of_rivals;
+        }
+
+        let is_refusing = restrictions.hold == Some(Hold::Refuse);
+        if is_refusing
+            && !self.is_refusing
+            && let Some(warning) = self.other_cluster_warning(facts)
         {
             log::warn!("{}: {warning}", self.beginning.flags.name);
         }
+        self.is_refusing = is_refusing;
         restrictions
+    }
+
+    fn other_cluster_warning(&self, facts: LifecycleFacts) -> Option<Warning> {
+        self.rivals.warning(facts).or_else(|| self.calls.warning(self.origin, facts))
     }
 
     /// The warnings for the status of this node. `has_remote_peer` says whether a node of another
@@ -111,8 +121,9 @@ impl Lifecycle {
         members: &Membership,
         has_remote_peer: bool,
     ) -> Vec<Warning> {
-        let mut warnings = Vec::from_iter(self.warning.clone());
-        warnings.extend(self.calls.warning(self.origin, facts));
+        let of_list = self.warning.clone().filter(|_| !self.rivals.may_conflict(facts));
+        let mut warnings = Vec::from_iter(of_list);
+        warnings.extend(self.other_cluster_warning(facts));
 
         let flags = &self.beginning.flags;
         if facts.has_leader && flags.bootstrap && self.list.leads_to(&flags.name) {

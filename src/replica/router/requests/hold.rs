@@ -1,4 +1,5 @@
-//! Holds back the requests of a node whose cluster may exist only because the node has lost its disk.
+//! Holds back the requests of a node whose cluster may exist only because the node has lost its disk,
+//! or has once run alone.
 //!
 //! The server decides when that is so. Only requests that the router answers by itself, such as
 //! those for the status, proceed meanwhile. Any other could read or write the wrong data, or could
@@ -7,7 +8,7 @@
 use crate::raft::Time;
 use crate::request::{Availability, ErrorKind, Reply};
 
-const REFUSAL: &str = "another cluster contacts this node, which may have lost its disk, not \
+const REFUSAL: &str = "another cluster contacts this node or is in its --join list, not \
                        applied: use another node, and see the status of this one";
 
 /// The treatment of requests while the node can't rely on its cluster.

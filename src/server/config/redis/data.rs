@@ -24,14 +24,8 @@ fn is_empty(dir: &Path) -> bool {
     fs::read_dir(dir).into_iter().flatten().flatten().all(|entry| entry.file_name() == "lost+found")
 }
 
-/// What a data directory shows of the node that has used it.
-pub struct EarlierStart {
-    /// The `dbfilename` of its first start, if that is recorded.
-    pub instance_name: Option<String>,
-}
-
-/// Looks into a data directory. Returns `None` unless a node has used it.
-pub type FindEarlierStart = fn(&Path) -> Option<EarlierStart>;
+/// Tells whether a node has used a data directory.
+pub type HasBeenUsed = fn(&Path) -> bool;
 
 /// The places at which a Redis keeps its data.
 #[derive(Debug, Clone, Default)]

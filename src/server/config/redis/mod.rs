@@ -58,7 +58,7 @@ use crate::request::security::Password;
 use crate::util::command_line;
 use crate::util::format::LONG_VERSION;
 use arguments::Arguments;
-use data::FindEarlierStart;
+use data::HasBeenUsed;
 use directive::{Directive, Directives};
 use extra_flags::EXTRA_FLAGS;
 use files::DirectiveReader;
@@ -103,7 +103,7 @@ pub(crate) struct LikeRedis {
 pub(in crate::server) fn parse(
     command: &Command,
     args: &[OsString],
-    find_earlier_start: FindEarlierStart,
+    has_been_used: HasBeenUsed,
 ) -> Result<Option<Flags>, clap::Error> {
     let Some(arguments) = Arguments::sort(command, args).map_err(invalid)? else { return Ok(None) };
     let mut command = command.clone();
@@ -113,14 +113,14 @@ pub(in crate::server) fn parse(
 
     let command = &command;
     let mut flags = match image::variable_in_image(EXTRA_FLAGS) {
-        Some(text) => extra_flags::append(command, &arguments, &text, find_earlier_start)?,
+        Some(text) => extra_flags::append(command, &arguments, &text, has_been_used)?,
         None => translate(command, &arguments)?,
     };
 
     // An upgrade must not stop a node that has been running without the password of another image.
     if let Some(like_redis) = &mut flags.like_redis
         && like_redis.unused_password.is_some()
-        && find_earlier_start(&flags.data_dir).is_some()
+        && has_been_used(&flags.data_dir)
     {
         like_redis.warnings.extend(like_redis.unused_password.take());
     }

@@ -150,15 +150,6 @@ fn in_usual_form(host: &str) -> String {
     }
 }
 
-/// Refuses an address whose host isn't one of this machine.
-pub fn check_available(addresses: &[String]) -> Result<(), String> {
-    let mut hosts = addresses.iter().map(|address| host_of(address));
-    match hosts.find(|host| !host.is_empty() && !is_available(host)) {
-        Some(host) => Err(format!("{:?} is no address of this machine", shown(host))),
-        None => Ok(()),
-    }
-}
-
 fn peer_addresses(clients: &[String], port: u16, has_peers: bool) -> Result<Vec<String>, String> {
     let peer_port = if port == 0 { Some(0) } else { port.checked_add(PEER_OFFSET) };
     if !has_peers {

@@ -43,7 +43,7 @@ impl Site {
 
 fn read(args: impl IntoIterator<Item = impl Into<OsString>>) -> Result<Option<Flags>, String> {
     let args = Vec::from_iter(args.into_iter().map(Into::into));
-    parse(&Flags::command(), &args, |_| None).map_err(|error| error.to_string())
+    parse(&Flags::command(), &args, |_| false).map_err(|error| error.to_string())
 }
 
 fn flags(line: &str) -> Flags {

@@ -253,6 +253,7 @@ impl World {
             identity.has_journal = true;
         }
         self.process(host).cluster = Some(cluster);
+        self.process(host).joined_at = self.now;
         self.tell(host, |machine, facts| machine.on_joined(facts, cluster));
     }
 }

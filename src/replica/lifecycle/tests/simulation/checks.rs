@@ -1,4 +1,4 @@
-//! The three rules of the [simulation](super).
+//! The rules of the [simulation](super).
 
 use std::time::Duration;
 
@@ -65,6 +65,23 @@ impl World {
             let had_time = since.max(self.network_changed_at) + LISTEN_FOR <= self.now;
             let is_listed = machine.addresses().contains(&address(host));
             assert!(!(is_listed && had_time), "h{host} creates a cluster beside h{other}");
+        }
+    }
+
+    /// Checks the fourth rule for a node that takes a write.
+    pub fn check_has_no_rival(&self, host: usize) {
+        let own = self.reach(host, host).unwrap();
+        if !own.began_alone || self.network_changed_at >= own.joined_at {
+            return;
+        }
+
+        for other in HOSTS.filter(|&other| own.machine.addresses().contains(&address(other))) {
+            let Some(process) = self.reach(host, other) else { continue };
+            let is_foreign = process.cluster.is_some() && process.cluster != own.cluster;
+            assert!(
+                !is_foreign || process.joined_at >= own.joined_at,
+                "h{host} serves beside h{other}"
+            );
         }
     }
 

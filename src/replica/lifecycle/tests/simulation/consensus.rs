@@ -129,13 +129,15 @@ impl World {
         process.has_had_leader |= facts.has_leader;
         process.has_data_since = has_data.then(|| process.has_data_since.unwrap_or(facts.now));
         if hold == Some(Hold::Refuse) {
-            self.events.insert("refuses requests".to_owned());
+            let with_data = if has_data { " with data" } else { "" };
+            self.events.insert(format!("refuses requests{with_data}"));
         }
 
         if self.rng.random_bool(self.write_rate) && facts.has_leader && hold.is_none() {
             if facts.holdings == Some(Holdings::UnusedCluster) {
                 self.check_is_expected_by_none(host);
             }
+            self.check_has_no_rival(host);
             self.commit(host, |log| log.data.writes += 1);
         }
         if self.rng.random_bool(0.1) {

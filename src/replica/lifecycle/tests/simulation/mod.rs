@@ -13,6 +13,8 @@
 //! 2. A node sets data aside only with a leader's approval, on an operator's command, or if no client
 //!    has ever written to it.
 //! 3. Once the faults end, each procedure ends in one serving cluster, which has the right data.
+//! 4. A node that starts as its cluster's only member takes no write beside another cluster that it
+//!    lists, and that it could reach since its start.
 //!
 //! | file | what it has |
 //! |---|---|
@@ -21,7 +23,7 @@
 //! | `actions` | the I/O that the state machine asks for |
 //! | `consensus` | leaders, members and writes |
 //! | `operator` | the procedures and the mistakes |
-//! | `checks` | the three rules |
+//! | `checks` | the rules |
 
 mod actions;
 mod checks;
@@ -38,12 +40,13 @@ use world::World;
 use crate::tiers::few_or_all;
 
 /// These have to happen in any run of at least the default number of seeds.
-const EVENTS: [&str; 11] = [
+const EVENTS: [&str; 12] = [
     "creates a cluster with its list",
     "creates a cluster from its seed",
     "gives up its seed",
     "holds its seed",
     "refuses requests",
+    "refuses requests with data",
     "keeps a late write",
     "FinishLeaving",
     "EndRebuild",

@@ -208,7 +208,7 @@ impl World {
     }
 }
 
-/// The mistakes. Only the first two rules hold meanwhile.
+/// The mistakes. The third rule doesn't hold meanwhile.
 impl World {
     pub fn make_mistakes(&mut self) {
         let old_disks = MEMBERS.map(|host| self.hosts[host].disk.clone());

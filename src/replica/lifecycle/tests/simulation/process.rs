@@ -23,6 +23,10 @@ pub struct Process {
     pub machine: Lifecycle,
     pub node: NodeId,
     pub cluster: Option<ClusterId>,
+    /// The time since which it has had that cluster.
+    pub joined_at: Time,
+    /// Whether it has started as the only member of its cluster.
+    pub began_alone: bool,
     pub task: Task,
     pub last_survey: Vec<Answer>,
     /// The time since which it has had a seed, a write or other members.
@@ -58,7 +62,15 @@ impl World {
         };
         let has_log = self.log(host).is_some();
         let has_leader = has_applied && self.has_leader(host);
-        LifecycleFacts { now: self.now, holdings, has_log, has_leader, ..LifecycleFacts::default() }
+        LifecycleFacts {
+            now: self.now,
+            holdings,
+            has_log,
+            is_only_member: self.log(host).is_some_and(|log| log.members.len() == 1),
+            has_leader,
+            has_caught_up: has_leader,
+            ..LifecycleFacts::default()
+        }
     }
 
     /// Passes an event to the state machine of a running node.
@@ -144,12 +156,15 @@ impl World {
         disk.dir.is_rebuilt |= discovery.wants_rebuild && cluster.is_none();
 
         let remembers_members = way != Way::Restore && !disk.remembered.is_empty();
+        let is_alone = disk.log.as_ref().is_some_and(|log| log.members.len() == 1);
         let flags = self.hosts[host].flags.clone();
         let beginning = Beginning { flags, discovery, way, node, cluster, remembers_members };
         self.hosts[host].process = Some(Process {
             machine: Lifecycle::new(beginning, self.now, LISTEN_FOR),
             node,
             cluster,
+            joined_at: self.now,
+            began_alone: cluster.is_some() && is_alone,
             task: Task::Waiting(self.now, Event::Woke),
             last_survey: Vec::new(),
             has_data_since: None,
