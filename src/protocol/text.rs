@@ -41,7 +41,7 @@ DEL key             delete the key
 TTL key             show the seconds left; -1: no expiry, -2: no such key
 EXPIRE key seconds  delete the key after this time
 JOIN name address   add a node, by its address for other nodes
-LEAVE name          remove a node permanently
+LEAVE name          remove a node
 AUTH user password  log in; without a user, as default
 PING HELP QUIT
 ";

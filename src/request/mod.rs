@@ -162,7 +162,7 @@ pub enum Request {
         /// (`0.0.0.0`), it is the host that the request came from.
         peer_address: String,
     },
-    /// Removes a member permanently. The reply is [`Reply::Done`].
+    /// Removes a member. The reply is [`Reply::Done`].
     Leave {
         /// The member's name, or one of its addresses.
         name: String,

@@ -157,7 +157,7 @@ const COMPARISONS: &[Comparison] = &[
         reason: "`cachecli can-stop` counts a member as healthy unless a warning begins like this",
         texts: &[
             (Is("not serving"), CATALOGUE),
-            (StartsWith("not serving: {} calls"), CATALOGUE),
+            (StartsWith("not serving: {}, which"), CATALOGUE),
             (Is("the disk is full"), CATALOGUE),
             (Is("this node doesn't vote"), CATALOGUE),
         ],

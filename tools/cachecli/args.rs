@@ -362,7 +362,8 @@ pub enum Command {
     },
     /// Remove a member
     ///
-    /// The node can join again. To keep its machine out, also retire each password that it knew.
+    /// The node can join again. To keep its machine out, retire each password that it knew, and
+    /// then run `cachecli node-key`. From format 8 on, retiring does that last step.
     Leave {
         /// The member's name, or one of its addresses
         #[arg(value_parser = node)]

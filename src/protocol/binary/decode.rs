@@ -25,7 +25,7 @@
 //! | request | what it does |
 //! |---|---|
 //! | JOIN | Adds a node, or changes the address of a member |
-//! | LEAVE | Removes a member permanently |
+//! | LEAVE | Removes a member |
 //! | MEMBERS, REPLICAS | List the members, or the read replicas |
 //! | TRANSFER | Hands leadership to a member, or with an empty name to the most caught-up voter |
 //! | STATUS, VERSION | Return the node's state, or its version and formats |

@@ -13,7 +13,7 @@
 
 use std::collections::BTreeMap;
 
-use super::decision::Answer;
+use super::decision::{Answer, HOLD_FOR};
 use super::facts::LifecycleFacts;
 use crate::raft::{ClusterId, NodeId};
 use crate::replica::peer::JoinStage;
@@ -92,6 +92,10 @@ impl Rivals {
 
     /// Decides before a turn whether requests have to wait, or are refused.
     pub fn hold(&mut self, facts: LifecycleFacts) -> Option<Hold> {
+        // What a node has found among other members may be outdated by the time that it is alone.
+        if !facts.is_only_member {
+            self.found.clear();
+        }
         if !self.may_conflict(facts) {
             self.progress = Progress::Served;
             self.is_refusing = false;
@@ -100,7 +104,7 @@ impl Rivals {
 
         // Until the node has applied its log, its warning would name too few keys.
         self.is_refusing |= self.progress != Progress::Unsurveyed && facts.has_caught_up;
-        Some(if self.is_refusing { Hold::Refuse } else { Hold::WaitUntil(facts.now) })
+        Some(if self.is_refusing { Hold::Refuse } else { Hold::WaitUntil(facts.now + HOLD_FOR) })
     }
 
     /// The warning of a node that refuses requests.
@@ -110,9 +114,9 @@ impl Rivals {
             "the member {name:?} of cluster {cluster}, at {address}, is in --join of this node"
         );
         let advice = format!(
-            "this node's number of keys is {}. If it has the right data, stop that node or move \
-             its data directory aside, and restart this node. Otherwise stop this node, move its \
-             data directory aside, and start it again",
+            "this node's number of keys is {}. If it has the right data, stop that node, move \
+             that node's data directory aside or correct --join, and restart this node. Otherwise \
+             stop this node, move its data directory aside, and start it again",
             facts.keys
         );
         Some(warnings::blocked_by_other_cluster(conflict, advice))
@@ -175,5 +179,6 @@ mod tests {
             assert_eq!(hold_after(&mut rivals, &answers), hold, "node {node} of {cluster}");
         }
         assert_eq!(rivals.hold(LifecycleFacts { is_only_member: false, ..alone() }), None);
+        assert_eq!(rivals.hold(alone()), None, "both nodes may be gone since");
     }
 }

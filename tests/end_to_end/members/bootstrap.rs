@@ -290,10 +290,10 @@ fn only_an_unused_single_node_moves_to_the_cluster_of_its_list() {
     // A cluster of several members only warns of the calls of a node with data.
     cluster.nodes[2].join = vec![addresses[0].clone()];
     cluster.nodes[2].restart();
-    assert_ne!(wait_warning(&cluster.nodes[2], "stays in its own").cluster, id);
+    assert_ne!(wait_warning(&cluster.nodes[2], "is in --join of this node").cluster, id);
     cluster.nodes[0].wait_warning("calls this node");
     cluster.nodes[0].user().set_patiently("k", "ours");
-    assert_eq!(cluster.nodes[2].user().get("k").unwrap().unwrap(), "mine");
+    assert_eq!(cluster.nodes[2].user().status().unwrap().keys, 1);
     // Both clusters answer by now. A node that finds only one of them joins that one.
     cluster.nodes[3].start();
     assert_eq!(wait_warning(&cluster.nodes[3], "joins neither").cluster, 0);
