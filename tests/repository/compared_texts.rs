@@ -400,10 +400,11 @@ fn stored_errors_are_those_of_the_last_release() {
 /// The errors of commands that run while an entry is applied, and the parts that they are made of.
 /// The errors of reads are included, because a batch with a write may contain reads.
 const STORED_ERRORS: &[(&str, &[&str])] = &[
-    ("src/request/operation.rs", &["ERR unknown command", "ERR {}"]),
     (
-        "src/request/operation/strings.rs",
+        "src/request/operation.rs",
         &[
+            "ERR unknown command",
+            "ERR {}",
             "ERR LBOUND can't be greater than UBOUND",
             "ERR ENX flag requires an expiration",
             "ERR applied increment would overflow",

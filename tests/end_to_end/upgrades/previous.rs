@@ -1,7 +1,5 @@
 //! This version beside the previous release, in clusters that have the release's newest format.
 
-use raftcache::request::warnings::Kind;
-
 use super::*;
 use crate::faults::network::Network;
 use crate::security::{requirepass, sealing};
