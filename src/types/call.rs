@@ -116,6 +116,11 @@ impl Call {
         &self.0.keys
     }
 
+    /// The name of the command, followed by its arguments.
+    pub fn arguments(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.args.from(0)
+    }
+
     /// Whether the call can change data.
     pub fn is_write(&self) -> bool {
         !matches!(self.0.definition.code, Code::Query(_))
