@@ -116,6 +116,11 @@ impl World {
                 self.machines[victim].blocked_class =
                     Some(classes[self.rng.random_range(0..classes.len())]);
             }
+            Fault::StalledLink => {
+                self.trace.count("stalled links");
+                let stall = self.within((3 * SECOND, 4 * SECOND));
+                self.machines[victim].link_stalled_until = self.now + stall;
+            }
             Fault::SlowPeer => {
                 self.trace.count("slow peers");
                 self.machines[victim].network_slowdown = self.rng.random_range(2..=SLOWEST);

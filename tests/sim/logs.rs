@@ -25,6 +25,8 @@ struct Known {
 #[derive(Default)]
 pub struct Logs {
     known: BTreeMap<EntryId, Known>,
+    /// The content of those entries, for the oracle.
+    entries: BTreeMap<EntryId, Entry>,
     /// The entries that each node holds, by index.
     held: BTreeMap<NodeId, BTreeMap<u64, EntryId>>,
     /// The last entry that each node may have acknowledged.
@@ -164,8 +166,14 @@ impl Logs {
             assert_eq!(known.hash, new.hash, "{:?} differs at {node}", entry.id);
 
             latest_ms = known.log_time_ms;
+            self.entries.entry(entry.id).or_insert_with(|| entry.clone());
             held.insert(entry.id.index.0, entry.id);
         }
+    }
+
+    /// The entry that a node holds at an index.
+    pub fn entry_of(&self, node: NodeId, index: u64) -> Option<&Entry> {
+        self.entries.get(self.held.get(&node)?.get(&index)?)
     }
 
     /// Notes after a turn what is durable, because the node may have acknowledged it.

@@ -29,6 +29,9 @@
 //!  read_replicas  members that never vote     late_log    the log beside an unfinished snapshot
 //!  order      no holes in a pipeline, and no overtaking between connections
 //!  watches    transactions that watch an absent key
+//!  oracle/    every reply against the committed log
+//!  mixed      clients with all kinds of requests, for the oracle
+//!  front_ends the real front ends of some     resp        Redis' commands and replies
 //!  passwords  edited files of nodes that are started like Redis
 //!  node_keys  the rotation of the key by which nodes know each other
 //!  sweep      runs many seeds of each kind    regressions runs that have failed before
@@ -51,6 +54,7 @@ mod faults;
 mod faulty_disk;
 #[path = "../support/fences.rs"]
 mod fences;
+mod front_ends;
 mod handshakes;
 mod invariants;
 mod late_log;
@@ -58,12 +62,14 @@ mod load;
 mod logs;
 mod migration;
 mod mistakes;
+mod mixed;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod node;
 mod node_keys;
 mod old_version;
 mod operator;
+mod oracle;
 mod order;
 mod passwords;
 mod pipelines;
@@ -73,6 +79,7 @@ mod rates;
 mod read_replicas;
 mod recordings;
 mod regressions;
+mod resp;
 mod scenarios;
 mod shards;
 mod splits;
@@ -321,6 +328,12 @@ impl World {
 
     /// Runs one seed from the start of the cluster to the last check.
     fn run(&mut self) {
+        self.run_plan();
+        self.check_with_oracle();
+    }
+
+    /// Runs one seed with all checks but the oracle's.
+    fn run_plan(&mut self) {
         if self.plan.has_shards() {
             return self.run_shards();
         }
@@ -339,6 +352,7 @@ impl World {
         self.use_channel();
         self.start_workers();
         self.start_outcome_clients();
+        self.send_mixed_burst();
         if self.plan.checks_order {
             self.send_in_order();
         }

@@ -135,6 +135,7 @@ impl Migration {
         world.insist(0, Request::run(Command::set(Key::new("new"), "1")));
         world.check_recorded_data();
         world.check();
+        world.check_with_oracle();
     }
 }
 
@@ -276,4 +277,5 @@ fn shards_that_were_killed_in_a_move_raise_themselves_and_complete_it() {
     world.in_each_shard(World::finish_upgrade);
     world.check_recorded_data();
     world.check();
+    world.check_with_oracle();
 }

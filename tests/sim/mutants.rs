@@ -9,7 +9,7 @@ use std::sync::Mutex;
 use raftcache::util::mutants::{ALL, Mutant, choose};
 use serde_json::Value;
 
-use super::plan::{SHARD_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS};
+use super::plan::{MIXED_SEEDS, SHARD_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS};
 use super::sweep::{on_all_cores, threads};
 use super::{run, setting};
 
@@ -97,6 +97,13 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::SessionsNotMoved, SHARD_SEEDS + 66, 200),
     (Mutant::DroppingFollowerForgotten, VOLUME_SEEDS + 81_000_364, 1000),
     (Mutant::DroppedEntrySentAgain, VOLUME_SEEDS + 81_000_364, 1000),
+    (Mutant::ReadIndexPrecedesUnknownWrite, MIXED_SEEDS + 1, 200),
+    (Mutant::WatchMissesLongEntry, MIXED_SEEDS + 1, 200),
+    (Mutant::ScriptMissesPendingFlush, MIXED_SEEDS + 1, 200),
+    (Mutant::IdleWriteLacksVersion, MIXED_SEEDS + 1, 200),
+    (Mutant::ReadingExecIgnoresVersions, MIXED_SEEDS + 1, 200),
+    (Mutant::ReadSeesLaterWrite, MIXED_SEEDS + 1, 200),
+    (Mutant::BlockedReaderSleeps, MIXED_SEEDS + 1, 200),
 ];
 
 /// The mutants that the simulator doesn't notice, or not reliably. For each one, other tests must

@@ -71,6 +71,8 @@ pub struct Machine {
     pub network_slowdown: u64,
     /// The class of links on which all its messages are lost.
     pub blocked_class: Option<LinkClass>,
+    /// The time before which none of its entries and forwarded requests arrive.
+    pub link_stalled_until: u64,
     /// Messages to this machine are delayed more and more: since when, and by how much at most.
     pub late: Option<(u64, u64)>,
     /// Whether its state differs from what its log says.
@@ -109,6 +111,7 @@ impl Machine {
             charged_disk_bytes: 0,
             network_slowdown: 1,
             blocked_class: None,
+            link_stalled_until: 0,
             late: None,
             state_fault: StateFault::None,
             read_replica: false,

@@ -104,10 +104,14 @@ pub enum Fault {
     UnmountedVolume,
     /// The messages of one node are lost on one class of links.
     BlockedClass,
+    /// The entries and the forwarded requests of one node are held up for longer than the request
+    /// timeout, while its heartbeats pass.
+    StalledLink,
 }
 
 /// Faults after which all processes keep running, with everything in memory.
-const NO_RESTARTS: [Fault; 13] = [
+const NO_RESTARTS: [Fault; 14] = [
+    Fault::StalledLink,
     Fault::BlockedClass,
     Fault::Isolate,
     Fault::Split,
@@ -178,6 +182,10 @@ pub const BULK_SEEDS: u64 = LOAD_SEEDS / 2;
 
 /// From this seed on, up to the next kind, the nodes have small volumes.
 pub const VOLUME_SEEDS: u64 = BULK_SEEDS / 2;
+
+/// From this seed on, up to the next kind, further clients mix all kinds of requests. That also holds
+/// for the seeds that are this far above [`SHARD_SEEDS`].
+pub const MIXED_SEEDS: u64 = VOLUME_SEEDS / 2;
 
 /// Below this seed, also among those with shards, links and disks carry any number of bytes in no
 /// time. The list of mutants names some of those seeds, so their plans stay as they are.
@@ -254,6 +262,8 @@ pub struct Plan {
     pub checks_watches: bool,
     /// Whether clients close early, and look at their keys after UNKNOWN.
     pub checks_outcomes: bool,
+    /// Whether further clients mix all kinds of requests, for the oracle.
+    pub has_mixed_clients: bool,
     pub start: Start,
     /// What happens to one shard after the other faults.
     pub disaster: Option<Disaster>,
@@ -460,6 +470,7 @@ impl Plan {
             checks_outcomes: seed.is_multiple_of(2)
                 && ((UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed)
                     || seed >= SHARD_SEEDS + UNLISTED_SEEDS),
+            has_mixed_clients: false,
             start: Start::of_cluster(seed),
         }
     }
@@ -492,9 +503,28 @@ impl Plan {
             plan.start = Start::of_new_cluster(seed);
         }
         if seed < SHARD_SEEDS {
-            return Self { read_replicas: read_replicas(seed), ..plan };
+            plan.read_replicas = read_replicas(seed);
+        } else {
+            plan = plan.with_shards(rng, seed);
         }
-        plan.with_shards(rng, seed)
+
+        let is_mixed = (MIXED_SEEDS..VOLUME_SEEDS).contains(&(seed % SHARD_SEEDS));
+        if is_mixed { plan.with_mixed_clients(seed) } else { plan }
+    }
+
+    /// Adds the mixed clients to a plan, in place of the other clients that watch or look at keys.
+    fn with_mixed_clients(mut self, seed: u64) -> Self {
+        // About every fourth fault makes writes end with UNKNOWN, and commits them later.
+        let stalls = self.faults.len().div_ceil(3);
+        self.faults.extend(std::iter::repeat_n(Fault::StalledLink, stalls));
+        Self {
+            has_mixed_clients: true,
+            applies_slowly: seed % 2 == 1,
+            checks_order: false,
+            checks_watches: false,
+            checks_outcomes: false,
+            ..self
+        }
     }
 
     /// Adapts a plan to a seed with shards.

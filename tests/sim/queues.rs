@@ -233,9 +233,11 @@ impl World {
 
     /// Empties the queues of a healthy cluster, and checks what became of each job.
     pub fn check_queues(&mut self) {
-        if self.plan.has_queues {
+        self.feed_mixed_waiters();
+        if self.plan.has_queues || self.plan.has_mixed_clients {
             // The attempts from the time of the faults end by then.
             self.pass(5 * SECOND);
+            self.show_waiters_to_oracle();
         }
 
         for queue in Vec::from_iter(self.queues.ledgers.keys().copied()) {

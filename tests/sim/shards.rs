@@ -113,6 +113,9 @@ impl World {
         }
         self.start_workers();
         self.start_outcome_clients();
+        if self.plan.has_mixed_clients {
+            self.after(1, Event::MixedBurst);
+        }
         self.pass(FAULTS_US);
 
         self.in_each_shard(Self::heal_all);

@@ -5,10 +5,10 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::plan::{
-    BULK_SEEDS, LOAD_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS,
+    BULK_SEEDS, LOAD_SEEDS, MIXED_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS,
 };
 use super::tiers::few_or_all;
-use super::{Outcome, load, run, setting, shards};
+use super::{Outcome, load, mixed, run, setting, shards};
 
 /// The seed at which both tiers of tests begin.
 const FIRST_FIXED_SEED: u64 = UNLISTED_SEEDS + 1;
@@ -141,7 +141,7 @@ struct Kind {
 }
 
 /// The kinds of a run with `count` plain seeds from `first` on.
-fn kinds(first: u64, count: u64) -> [Kind; 7] {
+fn kinds(first: u64, count: u64) -> [Kind; 9] {
     // The first tier leaves the other kinds to the second.
     let tenth = few_or_all(count / 10, count.div_ceil(10));
     let kind = |name, first, count, percent| Kind {
@@ -159,12 +159,13 @@ fn kinds(first: u64, count: u64) -> [Kind; 7] {
     let load_count = setting("LOAD_SEEDS").unwrap_or(tenth);
     let bulk_count = setting("BULK_SEEDS").unwrap_or(tenth);
     let volume_count = setting("VOLUME_SEEDS").unwrap_or(tenth);
+    let mixed_count = setting("MIXED_SEEDS").unwrap_or(tenth);
     [
-        Kind { events: &EVENT_KINDS, enough_seeds: 1000, ..kind("plain", first, count, 35) },
+        Kind { events: &EVENT_KINDS, enough_seeds: 1000, ..kind("plain", first, count, 30) },
         Kind {
             events: &shards::EVENT_KINDS,
             enough_seeds,
-            ..kind("with shards", SHARD_SEEDS + first, shard_count, 40)
+            ..kind("with shards", SHARD_SEEDS + first, shard_count, 30)
         },
         Kind {
             events: &["pauses within entries"],
@@ -174,6 +175,16 @@ fn kinds(first: u64, count: u64) -> [Kind; 7] {
             events: &load::EVENT_KINDS,
             enough_seeds,
             ..kind("with load", LOAD_SEEDS + first, load_count, 5)
+        },
+        Kind {
+            events: &mixed::EVENT_KINDS,
+            enough_seeds,
+            ..kind("with mixed clients", MIXED_SEEDS + first, mixed_count, 10)
+        },
+        Kind {
+            events: &mixed::EVENT_KINDS,
+            enough_seeds: 100,
+            ..kind("with mixed clients and shards", SHARD_SEEDS + MIXED_SEEDS + first, mixed_count, 5)
         },
         kind("with slow links and disks", BULK_SEEDS + first, bulk_count, 5),
         kind("with small volumes", VOLUME_SEEDS + first, volume_count, 5),
@@ -283,7 +294,7 @@ fn every_check_passes_for_all_seeds() {
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_seed_always_gives_the_same_run() {
-    for seed in [4711, SHARD_SEEDS + 4, LOAD_SEEDS + 3] {
+    for seed in [4711, SHARD_SEEDS + 4, LOAD_SEEDS + 3, MIXED_SEEDS + 1] {
         println!("seed {seed}");
         let hashes = [0, 1].map(|_| run(seed, false).hash);
         assert_eq!(hashes[0], hashes[1], "two runs of one seed differ");

@@ -26,9 +26,11 @@ use super::clients::{Client, Told};
 use super::clock::Clock;
 use super::closing::Closing;
 use super::invariants::Invariants;
+use super::mixed::MixedClients;
 use super::node::Machine;
 use super::node_keys::NodeKeys;
 use super::operator::Operator;
+use super::oracle::Oracle;
 use super::order::Order;
 use super::passwords::Passwords;
 use super::pipelines::Pipelines;
@@ -82,6 +84,8 @@ pub struct World {
     pub closing: Closing,
     pub unknown: Unknown,
     pub watches: Watches,
+    pub mixed: MixedClients,
+    pub oracle: Oracle,
     pub splits: Splits,
     pub passwords: Passwords,
     /// `None` in runs whose nodes have no node keys.
@@ -140,6 +144,8 @@ impl World {
             closing: Closing::default(),
             unknown: Unknown::default(),
             watches: Watches::default(),
+            mixed: MixedClients::default(),
+            oracle: Oracle::default(),
             splits: Splits::default(),
             passwords: Passwords::default(),
             node_keys: None,

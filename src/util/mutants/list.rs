@@ -688,4 +688,20 @@ mutants_of_replication_and! {
     OldEntriesShareNames,
     /// The answers of an entry have the charge of a collection.
     EntriesShowCharge,
+
+    // Replies that contradict the committed log.
+    /// A read waits as bytes, and so gets its read index, while its node has an unknown write.
+    ReadIndexPrecedesUnknownWrite,
+    /// WATCH misses the changes of an entry that takes several turns.
+    WatchMissesLongEntry,
+    /// A script sees the keys that an unapplied FLUSHDB deletes.
+    ScriptMissesPendingFlush,
+    /// A SET whose condition fails without an entry reports the version 0.
+    IdleWriteLacksVersion,
+    /// An EXEC that only reads passes although a watched key has a new version.
+    ReadingExecIgnoresVersions,
+    /// A read isn't served before the next write of its pipeline is applied.
+    ReadSeesLaterWrite,
+    /// A new entry of a stream doesn't wake a blocked XREAD.
+    BlockedReaderSleeps,
 }

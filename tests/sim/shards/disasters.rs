@@ -236,6 +236,7 @@ impl World {
         *self.invariants = Default::default();
         self.invariants.logs.has_gap = true;
         self.shards.committed.remove(&self.shard);
+        self.oracle.log.note_loss(self.shard);
     }
 
     pub fn roll_back(&mut self, copy: &Copy) {

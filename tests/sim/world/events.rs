@@ -159,6 +159,11 @@ pub enum Event {
     DisturbWatch,
     ExecWatched(watches::Client),
     ExplainFailedExec(watches::Client),
+    /// All mixed clients act soon.
+    MixedBurst,
+    /// The mixed client with this connection acts, or a timer of its front end expires.
+    MixedClient(u64),
+    MixedFrontEnd(u64),
     /// A client sends a command on keys of two slots.
     Split,
     /// Clients send a burst of long or growing writes.
@@ -300,6 +305,9 @@ impl World {
             Event::DisturbWatch => self.disturb_watch(),
             Event::ExecWatched(client) => self.exec_watched(client),
             Event::ExplainFailedExec(client) => self.explain_failed_exec(client),
+            Event::MixedBurst => self.send_mixed_burst(),
+            Event::MixedClient(connection) => self.mixed_client_acts(connection),
+            Event::MixedFrontEnd(connection) => self.run_mixed_front_end(connection),
             Event::Split => self.send_split_request(),
             Event::Load => self.send_load(),
             Event::RollOut => self.roll_out(),

@@ -98,7 +98,10 @@ impl World {
         let factor = self.machines[from].network_slowdown.max(self.machines[to].network_slowdown);
         let late =
             self.machines[to].late.map_or(0, |(since, late)| late.min((self.now - since) / 2));
-        let arrives = self.now + wait_us + self.within(self.plan.delay_us) * factor + late;
+        let mut arrives = self.now + wait_us + self.within(self.plan.delay_us) * factor + late;
+        if class == LinkClass::Entries {
+            arrives = arrives.max(self.machines[from].link_stalled_until);
+        }
 
         let last = self.links.entry((from, to, class)).or_default();
         let arrives = if self.plan.reorder { arrives } else { arrives.max(*last) };

@@ -50,6 +50,7 @@ impl World {
         self.check_start(number);
         self.trace.record(self.now, "start", &[number as u64, epoch]);
         self.invariants.started(number, &self.machines[number]);
+        self.show_start_to_oracle(number);
 
         if crashes_in_recovery {
             self.trace.count("crashes while recovering");

@@ -33,6 +33,9 @@ pub struct WaitingRead {
 impl World {
     /// Serves a read without a turn, lets it wait for that, or hands the request to the router.
     pub(super) fn take_request(&mut self, machine: usize, arrived: Arrived) {
+        let Arrived { ticket, request, auth } = &arrived;
+        self.show_request_to_oracle(machine, *ticket, request, auth);
+
         // Sometimes it doesn't try, because otherwise some nodes might never take a turn.
         let skips_attempt = self.rng.random_bool(0.3);
         let Some(process) = &self.machines[machine].process else { return };
@@ -48,7 +51,6 @@ impl World {
         // Only these clients send one request at a time, so that no other can overtake the read.
         let may_wait = self.client_of(arrived.ticket).is_some();
         let Some(process) = &mut self.machines[machine].process else { return };
-        let Arrived { ticket, request, auth } = &arrived;
         if may_wait
             && matches!(permit, ReadPermit::NeedsReadIndex)
             && let Some(id) = process.router.request_read_index(ticket.connection, request, auth)
@@ -92,9 +94,9 @@ impl World {
     }
 
     /// Returns whether the read has its reply.
-    fn try_serve_read(&mut self, machine: usize, read: &Arrived, permit: &mut ReadPermit) -> bool {
+    fn try_serve_read(&mut self, number: usize, read: &Arrived, permit: &mut ReadPermit) -> bool {
         let Arrived { ticket, request, auth } = read;
-        let machine = &mut self.machines[machine];
+        let machine = &mut self.machines[number];
         let now = machine.clock.read(self.now);
         let Some(process) = &mut machine.process else { return false };
 
@@ -104,6 +106,7 @@ impl World {
         let Some(reply) = served else { return false };
 
         let applied = router.group().fsm().applied();
+        self.show_reply_to_oracle(number, *ticket, &reply);
         self.client_is_told(*ticket, &reply, applied);
         self.reply(*ticket, reply);
         true

@@ -63,6 +63,7 @@ impl World {
         self.closing_reply(ticket, &reply);
         self.unknown_reply(ticket, &reply);
         self.watch_reply(ticket, &reply);
+        self.mixed_reply(ticket, &reply);
         self.split_reply(ticket, &reply);
         self.pipeline_reply(ticket, &reply);
         self.worker_reply(ticket, reply);

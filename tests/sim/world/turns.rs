@@ -15,6 +15,7 @@ use rand::RngExt;
 use super::World;
 use super::events::Event;
 use crate::clock::{self, Clock};
+use crate::front_ends;
 use crate::invariants::Invariants;
 use crate::node::{CrashPoint, Process, StateFault};
 use crate::plan::MS;
@@ -91,6 +92,7 @@ fn index_of_reply(input: &Input) -> Option<u64> {
 
 impl World {
     pub fn input(&mut self, number: usize, input: Input) {
+        self.show_input_to_oracle(number, &input);
         let soon = self.now + self.rng.random_range(5..120);
         if let Some(process) = &mut self.machines[number].process {
             process.inbox.push(input);
@@ -134,6 +136,7 @@ impl World {
         process.invariants.note_inputs(&process.inbox);
         let mut effects = run_router(process, &machine.clock, now);
         process.invariants.check(&process.router, &effects);
+        let front_end_outputs = front_ends::take_outputs(&mut effects);
         process.fences.note_replies(&effects.replies);
         process.can_wait = effects.can_wait;
         if could_wait {
@@ -173,6 +176,7 @@ impl World {
             self.wake(number, at);
         }
         self.resume_reads(number, epoch);
+        self.serve_mixed_clients(epoch, front_end_outputs);
 
         let machine = &self.machines[number];
         self.invariants.check_turn(number, machine, &self.plan, now, &mut self.trace);
@@ -220,6 +224,7 @@ impl World {
         }
 
         queue_disk_jobs(process, &mut effects);
+        self.show_commits_to_oracle(number);
         self.begin_journal_work(number, epoch);
         self.begin_snapshot_work(number, epoch);
 
@@ -244,7 +249,7 @@ impl World {
             self.after(delay, Event::Dialled { machine: number, epoch, to });
         }
 
-        self.send_replies(effects.replies, applied);
+        self.send_replies(number, effects.replies, applied);
         if effects.removed {
             self.removed(number);
         }
@@ -289,7 +294,7 @@ impl World {
     }
 
     /// Checks and sends the replies of a turn. They must reflect the log at least up to `applied`.
-    fn send_replies(&mut self, replies: Vec<(Ticket, Reply)>, applied: u64) {
+    fn send_replies(&mut self, number: usize, replies: Vec<(Ticket, Reply)>, applied: u64) {
         for (ticket, reply) in replies {
             let reply = match reply {
                 Reply::Error(ErrorKind::Unknown, why)
@@ -300,6 +305,7 @@ impl World {
                 reply => reply,
             };
 
+            self.show_reply_to_oracle(number, ticket, &reply);
             self.client_is_told(ticket, &reply, applied);
             crate::transactions::check_is_whole(ticket, &reply);
             self.check_reply_under_load(ticket, &reply);
