@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::slice;
 
+use bytes::Bytes;
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
 use raftcache::request::{
     Answer, Batch, Call, Command, Condition, Key, Reply, Test, Ttl, Value,
@@ -85,6 +86,23 @@ impl<'a> DryRun<'a> {
         match applied.reply {
             Some(Reply::Answers(mut answers)) => answers.remove(0),
             refusal => Answer::Value(Value::Error(format!("{refusal:?}"))),
+        }
+    }
+
+    /// Executes a command. If it chooses a member of a set at random, it chooses this one if it can.
+    pub fn execute_with_choice(&mut self, command: &Command, member: &Bytes) -> Answer {
+        let Command::Call(call) = command else { return self.execute(command) };
+        let without_choice: &[u8] = match call.declaration().name {
+            "spop" => b"SREM",
+            "srandmember" => b"SISMEMBER",
+            _ => return self.execute(command),
+        };
+
+        let (key, _) = &call.keys()[0];
+        let call = Call::parse(key.db, &[without_choice, &key.name, member]).unwrap();
+        match self.execute(&Command::Call(call)) {
+            Answer::Value(Value::Integer(1)) => Answer::Value(Value::Bytes(member.clone())),
+            _ => self.execute(command),
         }
     }
 

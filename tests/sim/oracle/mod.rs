@@ -42,7 +42,6 @@ use super::world::World;
 use committed::CommittedLog;
 use history::History;
 pub use operation::{Connection, Outcome, Role};
-use operation::{Operation, Position};
 use replay::Replay;
 
 /// The records of one run.
@@ -79,17 +78,6 @@ impl Oracle {
         }
         Ok(())
     }
-}
-
-/// Describes a request and its reply for the message of a failed check.
-fn describe(operation: &Operation, positions: &[Position]) -> String {
-    let Operation { connection, batch, called, returned, outcome, .. } = operation;
-    let commands = format!("{batch:?}");
-    let outcome = format!("{outcome:?}");
-    format!(
-        "{connection:?} has sent {commands:.1500} at {called:?}, and got {outcome:.1500} at \
-         {returned:?}, which is right at {positions:?}"
-    )
 }
 
 impl World {

@@ -1,7 +1,9 @@
 //! A request with its reply, and the positions in the committed log at which it may have taken effect.
 
+use std::fmt;
+
 use raftcache::request::{
-    Answer, Batch, Category, Command, DATABASES, ErrorKind, Key, Reply, Value,
+    Answer, Batch, Call, Category, Command, DATABASES, ErrorKind, Key, Reply, Value,
 };
 
 use crate::resp::shown;
@@ -27,6 +29,15 @@ impl Position {
     }
 }
 
+impl fmt::Display for Position {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        match self.is_in_entry() {
+            true => write!(out, "command {} of step {}", self.command, self.steps),
+            false => write!(out, "the end of step {}", self.steps),
+        }
+    }
+}
+
 /// The moment of a call or of a return.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Moment {
@@ -34,7 +45,6 @@ pub struct Moment {
     pub steps: usize,
     /// The place among all calls and returns.
     pub order: u64,
-    #[expect(dead_code, reason = "the message of a failed check shows it")]
     pub time_us: u64,
 }
 
@@ -155,6 +165,32 @@ impl Operation {
     pub fn is_blocking(&self) -> bool {
         matches!(&self.batch.commands[..], [command] if may_block(command))
     }
+}
+
+impl fmt::Display for Operation {
+    fn fmt(&self, out: &mut fmt::Formatter) -> fmt::Result {
+        let Self { connection, batch, called, returned, outcome, .. } = self;
+        let commands = Vec::from_iter(batch.commands.iter().map(text_of)).join("; ");
+        let at = |moment: &Moment| format!("{} us, after step {}", moment.time_us, moment.steps);
+        let returned = returned.as_ref().map_or("no time".to_owned(), at);
+
+        writeln!(out, "{connection:?}, with the guards {:?}", batch.guards)?;
+        writeln!(out, "  sent at {}: {commands:.1000}", at(called))?;
+        write!(out, "  answered at {returned}: {:.1000}", format!("{outcome:?}"))
+    }
+}
+
+/// A short text for a command. The debug format of a call would show its whole declaration.
+fn text_of(command: &Command) -> String {
+    match command {
+        Command::Call(call) => texts_of(call).join(" "),
+        command => format!("{command:?}"),
+    }
+}
+
+/// The name and the arguments of a call.
+pub fn texts_of(call: &Call) -> Vec<String> {
+    call.arguments().map(|argument| String::from_utf8_lossy(argument).into_owned()).collect()
 }
 
 /// The keys that commands name, without the hidden ones in which nodes keep their own data.

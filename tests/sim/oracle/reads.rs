@@ -1,10 +1,10 @@
 //! Finds the states that explain a reply without an entry: that to a read, or to a write without effect.
 //!
-//! A node reads by its own estimate of log time, and makes its own random choices. The oracle takes
-//! both from the reply, as far as the state allows them.
+//! A node reads by its own estimate of log time. The oracle takes that from the reply, as far as the
+//! state allows it.
 
 use raftcache::fsm::Fsm;
-use raftcache::request::{Answer, Call, Command, Ttl, Value};
+use raftcache::request::{Answer, Command, Ttl, Value};
 
 use super::dry_run::{DryRun, read, version_of};
 use super::operation::{Operation, Outcome, Position};
@@ -86,27 +86,11 @@ fn has_reply(
     }
 
     let mut dry_run = DryRun::new(fsm, time_ms);
-    let mut answers = interpreter.execute(&batch.commands, &mut dry_run);
-    for (place, command) in batch.commands.iter().enumerate() {
-        if let Command::Call(call) = command
-            && call.declaration().name == "srandmember"
-            && let Some(Value::Bytes(member)) = outcome.values().get(place)
-            && is_member(fsm, time_ms, call, member)
-        {
-            answers[place] = Answer::Value(Value::Bytes(member.clone()));
-        }
-    }
+    let answers = interpreter.execute(&batch.commands, &outcome.values(), &mut dry_run);
 
     // An attempt of XREADGROUP that finds nothing still notes that its consumer was seen.
     let may_have_effect = *outcome == Outcome::Asleep;
     outcome.agrees_with(&answers) && (may_have_effect || !dry_run.has_effect)
-}
-
-/// Whether the set of a call has a member.
-fn is_member(fsm: &Fsm, time_ms: u64, call: &Call, member: &[u8]) -> bool {
-    let (key, _) = &call.keys()[0];
-    let test = Call::parse(key.db, &[&b"SISMEMBER"[..], &key.name, member]).unwrap();
-    read(fsm, Command::Call(test), time_ms) == Answer::Value(Value::Integer(1))
 }
 
 /// The log time that the TTL in a reply implies, if it isn't before the time of this state.

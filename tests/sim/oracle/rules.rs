@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftcache::request::Key;
 
-use super::describe;
 use super::operation::{Connection, Operation, Outcome, Position, Role};
 use super::writes::Writes;
 
@@ -28,7 +27,7 @@ struct Bound {
     other: usize,
 }
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Clone, Copy)]
 enum Reason {
     EarlierRequestOfConnection,
     WriteThatEndedWithUnknown,
@@ -86,7 +85,19 @@ pub fn check(
 
 impl Placement<'_> {
     fn describe(&self, number: usize) -> String {
-        describe(&self.operations[number], &self.candidates[number])
+        let positions = Vec::from_iter(self.candidates[number].iter().map(Position::to_string));
+        format!("{}\n  right at: [{:.500}]", self.operations[number], positions.join(", "))
+    }
+
+    fn describe_violation(&self, number: usize, Bound { position, reason, other }: Bound) -> String {
+        let why = match reason {
+            Reason::EarlierRequestOfConnection => "it follows another request of its connection",
+            Reason::WriteThatEndedWithUnknown => "it follows a write that has ended with UNKNOWN",
+            Reason::ExecThatPassedAfterChange => "its EXEC has passed although a key changed there",
+        };
+        let request = self.describe(number);
+        let other = self.describe(other);
+        format!("a request can't precede {position}, because {why}:\n{request}\n{other}")
     }
 
     fn check_is_explained(&self, number: usize) -> Result<(), String> {
@@ -97,7 +108,7 @@ impl Placement<'_> {
             Outcome::Asleep => "a waiter sleeps beside a committed element",
             _ => "no position between the call and the return explains a reply",
         };
-        Err(format!("{what}: {}", self.describe(number)))
+        Err(format!("{what}:\n{}", self.describe(number)))
     }
 
     fn situations_of(&self, number: usize) -> Vec<&'static str> {
@@ -143,13 +154,7 @@ impl Placement<'_> {
 
             let mut candidates = self.candidates[number].iter().copied();
             let Some(position) = candidates.find(|&position| position >= bound.position) else {
-                let Bound { position, reason, other } = bound;
-                return Err(format!(
-                    "a request has to be at {position:?} or later, because of the {reason:?}.\n\
-                     The request: {}\nThe reason: {}",
-                    self.describe(number),
-                    self.describe(other)
-                ));
+                return Err(self.describe_violation(number, bound));
             };
             positions[number] = position;
         }
@@ -189,7 +194,7 @@ impl Placement<'_> {
                 && !self.claim(number, &mut owners, &mut BTreeSet::new())
             {
                 let request = self.describe(number);
-                return Err(format!("more writes were answered than committed: {request}"));
+                return Err(format!("more writes were answered than committed:\n{request}"));
             }
         }
         Ok(())

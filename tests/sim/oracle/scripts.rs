@@ -10,16 +10,13 @@ use mlua::{Function, IntoLua, Lua, Variadic};
 use raftcache::request::{Answer, Call, Command, Value};
 
 use super::dry_run::DryRun;
+use super::operation::texts_of;
 use crate::resp::{commands_of, shown};
 
 /// Whether a command is a script whose reply follows from the keys alone.
 pub fn can_run(command: &Command) -> bool {
     let Command::Call(call) = command else { return false };
     matches!(call.declaration().name, "eval" | "eval_ro") && !texts_of(call)[1].contains("PUBLISH")
-}
-
-fn texts_of(call: &Call) -> Vec<String> {
-    call.arguments().map(|argument| String::from_utf8_lossy(argument).into_owned()).collect()
 }
 
 /// A Lua state, with the scripts that it has compiled.
@@ -30,16 +27,23 @@ pub struct Interpreter {
 }
 
 impl Interpreter {
-    /// Executes commands, of which any may be a script.
-    pub fn execute(&mut self, commands: &[Command], dry_run: &mut DryRun) -> Vec<Answer> {
-        let answer = |command: &Command| match command {
-            Command::Call(call) if call.is_script() => {
+    /// Executes commands, of which any may be a script. `told` has the answers that a node has given,
+    /// from which the oracle takes only the random choices.
+    pub fn execute(
+        &mut self,
+        commands: &[Command],
+        told: &[Value],
+        dry_run: &mut DryRun,
+    ) -> Vec<Answer> {
+        let answer = |(place, command): (usize, &Command)| match (command, told.get(place)) {
+            (Command::Call(call), _) if call.is_script() => {
                 let result = self.run(call, dry_run);
                 Answer::Value(result.unwrap_or_else(|error| Value::Error(error.to_string())))
             }
-            command => dry_run.execute(command),
+            (_, Some(Value::Bytes(member))) => dry_run.execute_with_choice(command, member),
+            _ => dry_run.execute(command),
         };
-        commands.iter().map(answer).collect()
+        commands.iter().enumerate().map(answer).collect()
     }
 
     fn run(&mut self, call: &Call, dry_run: &mut DryRun) -> mlua::Result<Value> {

@@ -154,6 +154,7 @@ fn run_scripts(
     let Ok(Reply::Answers(stored)) = decode_reply(&mut Reader::new(reply.clone())) else {
         return Vec::new();
     };
+    let told = Vec::from_iter(stored.iter().map(shown));
     let logged_keys = keys_of(&batch.commands);
 
     let mut runs = Vec::new();
@@ -172,9 +173,9 @@ fn run_scripts(
         let mut answers = Vec::new();
         for part in &parts {
             let commands = &operations[part.operation].batch.commands;
-            answers.extend(interpreter.execute(commands, &mut dry_run));
+            answers.extend(interpreter.execute(commands, &told[part.first_command..], &mut dry_run));
         }
-        if answers.iter().map(shown).eq(stored.iter().map(shown)) {
+        if answers.iter().map(shown).eq(told.iter().cloned()) {
             let keys = dry_run.written_keys().chain(logged_keys.iter().copied());
             let contents = keys.map(|key| (key.clone(), dry_run.content_of(key))).collect();
             runs.push(ScriptRun { parts, contents });
