@@ -75,7 +75,9 @@ enum Intent {
     /// It sends a random pipeline.
     Any,
     /// It sends the EXEC for its WATCH, whose keys have this tag.
-    Exec { tag: String },
+    Exec {
+        tag: String,
+    },
     /// It reads the key of a write that has ended with UNKNOWN, and then closes.
     Look(Key),
     Close,
@@ -276,7 +278,8 @@ impl World {
         }
 
         let mut busy = Vec::new();
-        for (&connection, client) in self.mixed.0.iter().filter(|(_, client)| client.epoch == epoch) {
+        for (&connection, client) in self.mixed.0.iter().filter(|(_, client)| client.epoch == epoch)
+        {
             let process = self.machines[client.machine].process.as_ref();
             let is_applying = process.is_some_and(|node| node.router.group().fsm().is_applying());
             if is_applying && matches!(client.intent, Intent::Exec { .. }) {
@@ -408,7 +411,8 @@ impl World {
             let mut requests = Vec::new();
             for tags in keyspace.tags.chunks(1) {
                 let number = self.next_number();
-                requests.extend(Generator { rng: &mut self.rng, tags, number, values: 0 }.elements());
+                requests
+                    .extend(Generator { rng: &mut self.rng, tags, number, values: 0 }.elements());
             }
 
             let has_front_end = false;

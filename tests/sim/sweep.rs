@@ -5,7 +5,8 @@ use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use super::plan::{
-    BULK_SEEDS, LOAD_SEEDS, MIXED_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS, VOLUME_SEEDS,
+    BULK_SEEDS, LOAD_SEEDS, MIXED_SEEDS, SECOND, SHARD_SEEDS, SLOW_APPLY_SEEDS, UNLISTED_SEEDS,
+    VOLUME_SEEDS,
 };
 use super::tiers::few_or_all;
 use super::{Outcome, load, mixed, run, setting, shards};
@@ -184,7 +185,12 @@ fn kinds(first: u64, count: u64) -> [Kind; 9] {
         Kind {
             events: &mixed::EVENT_KINDS,
             enough_seeds: 100,
-            ..kind("with mixed clients and shards", SHARD_SEEDS + MIXED_SEEDS + first, mixed_count, 5)
+            ..kind(
+                "with mixed clients and shards",
+                SHARD_SEEDS + MIXED_SEEDS + first,
+                mixed_count,
+                5,
+            )
         },
         kind("with slow links and disks", BULK_SEEDS + first, bulk_count, 5),
         kind("with small volumes", VOLUME_SEEDS + first, volume_count, 5),

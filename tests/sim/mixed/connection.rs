@@ -6,9 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use raftcache::acl::{AuthContext, Calls};
 use raftcache::protocol::resp::find_declaration;
 use raftcache::replica::group::{Input, Ticket};
-use raftcache::request::{
-    self, Answer, Batch, Command, Condition, Consistency, Guard, Key, Value,
-};
+use raftcache::request::{self, Answer, Batch, Command, Condition, Consistency, Guard, Key, Value};
 
 use super::requests::{Kind, Request};
 use crate::front_ends::FrontEnd;
@@ -43,9 +41,12 @@ fn version_in(answer: &Answer) -> Option<u64> {
 impl Direct {
     pub fn input_for(&mut self, ticket: Ticket, db: u8, request: &Request) -> Input {
         let mut batch = Batch::all(request.commands(db));
-        let guard = |key: Key| Guard { version: self.versions.get(&key).copied().unwrap_or(0), key };
+        let guard =
+            |key: Key| Guard { version: self.versions.get(&key).copied().unwrap_or(0), key };
         match (request.kind, &mut batch.commands[0]) {
-            (Kind::Watch, _) => self.watched = batch.commands.iter().filter_map(first_key).collect(),
+            (Kind::Watch, _) => {
+                self.watched = batch.commands.iter().filter_map(first_key).collect()
+            }
             (Kind::WatchedTransaction, _) => batch.guards.extend(self.watched.drain(..).map(guard)),
             (Kind::GuardedBatch, first) => batch.guards.extend(first_key(first).map(guard)),
             (Kind::SetIfVersion, Command::Set { key, condition, .. }) => {

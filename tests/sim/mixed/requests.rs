@@ -131,7 +131,8 @@ impl Generator<'_> {
             45..52 => self.singles(&[SCRIPTS]),
             52..60 => vec![self.transaction(Kind::Transaction)],
             60..72 => {
-                let line = self.any(&["WATCH @watched?", "WATCH @string?", "WATCH @watched0 @hash"]);
+                let line =
+                    self.any(&["WATCH @watched?", "WATCH @string?", "WATCH @watched0 @hash"]);
                 vec![self.request(Kind::Watch, &[line])]
             }
             72..78 => {
@@ -147,7 +148,9 @@ impl Generator<'_> {
                 requests.extend(self.singles(&[READS, SCRIPTS, &["DBSIZE"]]));
                 requests
             }
-            88..96 if knows_versions => vec![self.request(Kind::SetIfVersion, &["SET @string? $new"])],
+            88..96 if knows_versions => {
+                vec![self.request(Kind::SetIfVersion, &["SET @string? $new"])]
+            }
             96.. if knows_versions => {
                 let second = self.any(&["GET @counter", "INCR @counter"]);
                 vec![self.request(Kind::GuardedBatch, &["GET @string?", second])]

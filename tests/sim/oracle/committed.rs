@@ -20,7 +20,10 @@ pub struct Step {
 pub enum Change {
     Entry(Entry),
     /// The state is replaced with the snapshot on this disk, as at the start from a recording.
-    Snapshot { disk: FaultyDisk, config: wal::Config },
+    Snapshot {
+        disk: FaultyDisk,
+        config: wal::Config,
+    },
     /// The state is lost, because the shard is restored or rolled back.
     Loss,
 }

@@ -8,9 +8,7 @@ use std::slice;
 
 use bytes::Bytes;
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
-use raftcache::request::{
-    Answer, Batch, Call, Command, Condition, Key, Reply, Test, Ttl, Value,
-};
+use raftcache::request::{Answer, Batch, Call, Command, Condition, Key, Reply, Test, Ttl, Value};
 
 use super::operation::keys_of;
 use super::replay::Applied;

@@ -143,7 +143,8 @@ impl History {
             let waiter = &self.operations[open.place];
             if waiter.is_blocking() {
                 let outcome = Outcome::Asleep;
-                let claim = Operation { called: now, returned: Some(now), outcome, ..waiter.clone() };
+                let claim =
+                    Operation { called: now, returned: Some(now), outcome, ..waiter.clone() };
                 self.operations.push(claim);
             }
         }

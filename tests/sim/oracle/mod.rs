@@ -66,7 +66,8 @@ impl Oracle {
         let writes = writes::find(Replay::new(&self.log), &operations);
 
         let place = |dry_runs| {
-            let needs_state = |number: usize| dry_runs == DryRuns::All || !writes.had_effect[number];
+            let needs_state =
+                |number: usize| dry_runs == DryRuns::All || !writes.had_effect[number];
             let states = reads::find(Replay::new(&self.log), &operations, needs_state);
             rules::check(&operations, &writes, &states)
         };

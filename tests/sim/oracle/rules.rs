@@ -89,7 +89,11 @@ impl Placement<'_> {
         format!("{}\n  right at: [{:.500}]", self.operations[number], positions.join(", "))
     }
 
-    fn describe_violation(&self, number: usize, Bound { position, reason, other }: Bound) -> String {
+    fn describe_violation(
+        &self,
+        number: usize,
+        Bound { position, reason, other }: Bound,
+    ) -> String {
         let why = match reason {
             Reason::EarlierRequestOfConnection => "it follows another request of its connection",
             Reason::WriteThatEndedWithUnknown => "it follows a write that has ended with UNKNOWN",

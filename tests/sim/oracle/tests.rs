@@ -166,7 +166,12 @@ fn the_entry_of_a_script_has_the_reply_and_the_writes_of_the_state_before_it() {
         let mut reply = Vec::new();
         encode_reply(&mut reply, &Reply::Answers(vec![Answer::Value(Value::Integer(length))]));
         let batch = Batch::all(commands(logged_write));
-        story.commit_action(Action::Scripted { batch, reply: reply.into(), seed: 0, write_id: None });
+        story.commit_action(Action::Scripted {
+            batch,
+            reply: reply.into(),
+            seed: 0,
+            write_id: None,
+        });
         story.reply(request, integers(&[length]));
         story.is_accepted()
     };

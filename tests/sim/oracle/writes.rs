@@ -136,7 +136,8 @@ fn is_logged_as((sent, logged): (&Command, &Command)) -> bool {
     }
 
     let pairs = sent_call.arguments().zip(logged_call.arguments());
-    let is_number = |argument| str::from_utf8(argument).is_ok_and(|text| text.parse::<f64>().is_ok());
+    let is_number =
+        |argument| str::from_utf8(argument).is_ok_and(|text| text.parse::<f64>().is_ok());
     let mut differences = pairs.filter(|(sent, logged)| sent != logged);
     sent_call.arguments().count() == logged_call.arguments().count()
         && differences.all(|(timeout, _)| may_block(sent) && is_number(timeout))
@@ -173,7 +174,11 @@ fn run_scripts(
         let mut answers = Vec::new();
         for part in &parts {
             let commands = &operations[part.operation].batch.commands;
-            answers.extend(interpreter.execute(commands, &told[part.first_command..], &mut dry_run));
+            answers.extend(interpreter.execute(
+                commands,
+                &told[part.first_command..],
+                &mut dry_run,
+            ));
         }
         if answers.iter().map(shown).eq(told.iter().cloned()) {
             let keys = dry_run.written_keys().chain(logged_keys.iter().copied());
