@@ -17,7 +17,7 @@ use rand::seq::IndexedRandom;
 
 use super::front_ends::{self, Addressed, FrontEnd};
 use super::oracle::{Connection, Outcome, Role};
-use super::plan::MS;
+use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 use connection::{Direct, Resp, first_key};
 use requests::{Generator, Kind, Request};
@@ -39,11 +39,11 @@ pub const EVENT_KINDS: [&str; 20] = [
     "oracle: writes without an entry",
     "pipelines of reads that waited as bytes",
     "replies through a front end",
+    "replies to blocking XREAD",
     "replies to plain XREAD",
     "stalled links",
     "waiters that were served after the faults",
     "watches beside an entry of several turns",
-    "XREADs that blocked and were served",
 ];
 
 const CLIENTS: usize = 8;
@@ -53,6 +53,9 @@ const FIRST_DIRECT_CONNECTION: u64 = 1 << 55;
 
 /// The database that no other kind of client uses, so that it can be flushed.
 const OWN_DATABASE: u8 = 5;
+
+/// For this long before the faults end, each burst adds a client that blocks until after them.
+const LAST_BURSTS_US: u64 = 3 * SECOND;
 
 /// The request timeout of the nodes.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
@@ -80,6 +83,8 @@ enum Intent {
     },
     /// It reads the key of a write that has ended with UNKNOWN, and then closes.
     Look(Key),
+    /// It blocks until after the faults, and then closes.
+    Wait,
     Close,
 }
 
@@ -101,9 +106,12 @@ impl Client {
     }
 }
 
-/// The clients, by their connections.
 #[derive(Default)]
-pub struct MixedClients(BTreeMap<u64, Client>);
+pub struct MixedClients {
+    by_connection: BTreeMap<u64, Client>,
+    /// The time at which the faults end; `None` before the first burst.
+    faults_end_us: Option<u64>,
+}
 
 impl World {
     /// The keyspaces of these clients. Only database 0 is divided among shards.
@@ -124,19 +132,28 @@ impl World {
         let pause = self.within((MS, 600 * MS));
         self.after(pause, Event::MixedBurst);
 
-        for _ in self.mixed.0.len()..CLIENTS {
-            let machine = self.enter_any_machine();
-            let keyspace = self.keyspaces().choose(&mut self.rng).unwrap().clone();
-            let has_front_end = self.rng.random_bool(0.5);
-            self.connect_mixed(machine, keyspace, has_front_end, Intent::Any);
+        for _ in self.mixed.by_connection.len()..CLIENTS {
+            self.connect_mixed_anywhere(Intent::Any);
+        }
+        let faults_end_us =
+            self.mixed.faults_end_us.get_or_insert(self.now + self.plan.faults_us());
+        if self.now + LAST_BURSTS_US >= *faults_end_us {
+            self.connect_mixed_anywhere(Intent::Wait);
         }
 
-        for connection in Vec::from_iter(self.mixed.0.keys().copied()) {
+        for connection in Vec::from_iter(self.mixed.by_connection.keys().copied()) {
             for _ in 0..self.rng.random_range(1..3) {
                 let delay = self.within((1, 20 * MS));
                 self.after(delay, Event::MixedClient(connection));
             }
         }
+    }
+
+    fn connect_mixed_anywhere(&mut self, intent: Intent) {
+        let machine = self.enter_any_machine();
+        let keyspace = self.keyspaces().choose(&mut self.rng).unwrap().clone();
+        let has_front_end = self.rng.random_bool(0.5);
+        self.connect_mixed(machine, keyspace, has_front_end, intent);
     }
 
     /// Connects a new client, and returns its connection. Returns `None` if the node is down.
@@ -167,7 +184,7 @@ impl World {
             in_flight: BTreeMap::new(),
             last_number: 0,
         };
-        self.mixed.0.insert(connection, client);
+        self.mixed.by_connection.insert(connection, client);
         if has_front_end {
             self.send_mixed(connection, vec![handshake]);
         }
@@ -176,9 +193,9 @@ impl World {
 
     /// Enters the shard of a client. Returns false if the client has gone, or its node has.
     fn enter_mixed(&mut self, connection: u64) -> bool {
-        let Some(client) = self.mixed.0.get(&connection) else { return false };
+        let Some(client) = self.mixed.by_connection.get(&connection) else { return false };
         if !self.runs(client.shard, (client.machine, client.epoch)) {
-            self.mixed.0.remove(&connection);
+            self.mixed.by_connection.remove(&connection);
             return false;
         }
         self.enter(client.shard);
@@ -191,14 +208,15 @@ impl World {
             return;
         }
         let number = self.next_number();
-        let client = self.mixed.0.get_mut(&connection).expect("the client is connected");
+        let client =
+            self.mixed.by_connection.get_mut(&connection).expect("the client is connected");
         let is_idle = client.in_flight.is_empty();
 
         let chance_to_close = if client.has_in_flight(Kind::Blocking) { 0.1 } else { 0.01 };
         let is_done = is_idle && matches!(client.intent, Intent::Close);
         if is_done || self.rng.random_bool(chance_to_close) {
             let machine = client.machine;
-            self.mixed.0.remove(&connection);
+            self.mixed.by_connection.remove(&connection);
             return self.input(machine, Input::ConnectionClosed { connection });
         }
 
@@ -223,16 +241,18 @@ impl World {
                 self.trace.count("looks through a front end after UNKNOWN");
                 generator.look_at(key)
             }
+            Intent::Wait => vec![generator.long_wait()],
             Intent::Close => unreachable!("an idle client with this intent has closed"),
         };
 
-        let has_looked = matches!(client.intent, Intent::Look(_));
-        client.intent = if has_looked { Intent::Close } else { Intent::Any };
+        let is_last = matches!(client.intent, Intent::Look(_) | Intent::Wait);
+        client.intent = if is_last { Intent::Close } else { Intent::Any };
         self.send_mixed(connection, requests);
     }
 
     fn send_mixed(&mut self, connection: u64, requests: Vec<Request>) {
-        let client = self.mixed.0.get_mut(&connection).expect("the client is connected");
+        let client =
+            self.mixed.by_connection.get_mut(&connection).expect("the client is connected");
         let machine = client.machine;
         let db = client.keyspace.db;
 
@@ -270,7 +290,7 @@ impl World {
     /// Gives the front ends of a node the outputs of its turn, and runs those that have work.
     pub fn serve_mixed_clients(&mut self, epoch: u64, outputs: Vec<Addressed>) {
         for Addressed { connection, output } in outputs {
-            if let Some(client) = self.mixed.0.get_mut(&connection)
+            if let Some(client) = self.mixed.by_connection.get_mut(&connection)
                 && let Protocol::Resp(resp) = &mut client.protocol
             {
                 resp.front_end.outputs.push(output);
@@ -278,7 +298,8 @@ impl World {
         }
 
         let mut busy = Vec::new();
-        for (&connection, client) in self.mixed.0.iter().filter(|(_, client)| client.epoch == epoch)
+        for (&connection, client) in
+            self.mixed.by_connection.iter().filter(|(_, client)| client.epoch == epoch)
         {
             let process = self.machines[client.machine].process.as_ref();
             let is_applying = process.is_some_and(|node| node.router.group().fsm().is_applying());
@@ -299,7 +320,8 @@ impl World {
         if !self.enter_mixed(connection) {
             return;
         }
-        let client = self.mixed.0.get_mut(&connection).expect("the client is connected");
+        let client =
+            self.mixed.by_connection.get_mut(&connection).expect("the client is connected");
         let Protocol::Resp(resp) = &mut client.protocol else { return };
         let number = client.machine;
         let machine = &mut self.machines[number];
@@ -342,7 +364,7 @@ impl World {
 
     /// Takes a reply of a router to a client without a front end.
     pub fn mixed_reply(&mut self, ticket: Ticket, reply: &Reply) {
-        let Some(client) = self.mixed.0.get_mut(&ticket.connection) else { return };
+        let Some(client) = self.mixed.by_connection.get_mut(&ticket.connection) else { return };
         if let (Protocol::Direct(direct), Reply::Answers(answers)) = (&mut client.protocol, reply) {
             let commands = client.in_flight[&ticket.number].commands(client.keyspace.db);
             direct.note_versions(&commands, answers);
@@ -353,7 +375,8 @@ impl World {
     /// Lets a client react to the outcome of a request.
     fn finish_mixed(&mut self, ticket: Ticket, outcome: &Outcome) {
         self.trace.log(self.now, || format!("{ticket:?} gets {outcome:?}"));
-        let client = self.mixed.0.get_mut(&ticket.connection).expect("the client is connected");
+        let client =
+            self.mixed.by_connection.get_mut(&ticket.connection).expect("the client is connected");
         let request = client.in_flight.remove(&ticket.number).expect("a request has one reply");
         let keyspace = client.keyspace.clone();
         let machine = client.machine;
@@ -392,7 +415,7 @@ impl World {
             (Kind::Blocking, _) if has_element && !self.has_faults => {
                 "waiters that were served after the faults"
             }
-            (Kind::Blocking, "XREAD") if has_element => "XREADs that blocked and were served",
+            (Kind::Blocking, "XREAD") if has_element => "replies to blocking XREAD",
             (Kind::Single, "XREAD") if has_element => "replies to plain XREAD",
             (_, "FLUSHDB") => "flushes",
             _ => return,

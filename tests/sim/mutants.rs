@@ -97,13 +97,13 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::SessionsNotMoved, SHARD_SEEDS + 66, 200),
     (Mutant::DroppingFollowerForgotten, VOLUME_SEEDS + 81_000_364, 1000),
     (Mutant::DroppedEntrySentAgain, VOLUME_SEEDS + 81_000_364, 1000),
-    (Mutant::ReadIndexPrecedesUnknownWrite, MIXED_SEEDS + 1, 200),
+    (Mutant::ReadIndexPrecedesUnknownWrite, MIXED_SEEDS + 10, 200),
     (Mutant::WatchMissesLongEntry, MIXED_SEEDS + 1, 200),
-    (Mutant::ScriptMissesPendingFlush, MIXED_SEEDS + 1, 200),
-    (Mutant::IdleWriteLacksVersion, MIXED_SEEDS + 1, 200),
-    (Mutant::ReadingExecIgnoresVersions, MIXED_SEEDS + 1, 200),
-    (Mutant::ReadSeesLaterWrite, MIXED_SEEDS + 1, 200),
-    (Mutant::BlockedReaderSleeps, MIXED_SEEDS + 1, 200),
+    (Mutant::ScriptMissesPendingFlush, MIXED_SEEDS + 4, 200),
+    (Mutant::IdleWriteLacksVersion, MIXED_SEEDS + 4, 200),
+    (Mutant::ReadingExecIgnoresVersions, MIXED_SEEDS + 4, 200),
+    (Mutant::ReadSeesLaterWrite, MIXED_SEEDS + 7, 200),
+    (Mutant::BlockedReaderSleeps, MIXED_SEEDS + 4, 200),
 ];
 
 /// The mutants that the simulator doesn't notice, or not reliably. For each one, other tests must

@@ -19,6 +19,9 @@ pub const SECOND: u64 = 1_000_000;
 /// For how long faults happen.
 pub const FAULTS_US: u64 = 50 * SECOND;
 
+/// The same with shards.
+const SHARD_FAULTS_US: u64 = 15 * SECOND;
+
 /// The largest factor by which messages of a slow peer take longer.
 pub const SLOWEST: u64 = 40;
 
@@ -306,6 +309,9 @@ impl Plan {
 
     /// For how long faults happen. A second with load takes longer to simulate.
     pub fn faults_us(&self) -> u64 {
+        if self.has_shards() {
+            return SHARD_FAULTS_US;
+        }
         if self.load.is_some() || self.has_bulk_load { FAULTS_US / 2 } else { FAULTS_US }
     }
 

@@ -23,9 +23,6 @@ use super::plan::{MS, SECOND};
 use super::world::{Event, World};
 pub use disasters::Disaster;
 
-/// For how long faults happen.
-const FAULTS_US: u64 = 15 * SECOND;
-
 /// The operator's connection for orders about shards.
 const TOOL: u64 = 2;
 
@@ -116,7 +113,7 @@ impl World {
         if self.plan.has_mixed_clients {
             self.after(1, Event::MixedBurst);
         }
-        self.pass(FAULTS_US);
+        self.pass(self.plan.faults_us());
 
         self.in_each_shard(Self::heal_all);
         self.rest_all(true);

@@ -56,6 +56,10 @@ const BLOCKING: &[&str] = &[
     "XREAD BLOCK $ms STREAMS @stream0 @stream1 0 0",
 ];
 
+/// These commands wait until the faults have ended, because only [`ELEMENTS`] writes their keys.
+const LONG_WAITS: &[&str] =
+    &["BLPOP @list2 0", "BLMOVE @list2 @list0 LEFT RIGHT 0", "XREAD BLOCK 0 STREAMS @stream2 0"];
+
 /// The transaction that creates a watched key. A node that applies slowly needs several turns for it.
 const CREATION: &[&str] = &["INCR @counter", "RPUSH @watched0 $new", "RPUSH @watched1 $new"];
 const REMOVAL: &[&str] = &["DEL @watched0", "DEL @watched1"];
@@ -64,8 +68,10 @@ const REMOVAL: &[&str] = &["DEL @watched0", "DEL @watched1"];
 const ELEMENTS: &[&str] = &[
     "RPUSH @list0 $new 2 3 4 5 6 7 8 9 10 11 12",
     "RPUSH @list1 $new 2 3 4 5 6 7 8 9 10 11 12",
+    "RPUSH @list2 $new 2 3 4 5 6 7 8 9 10 11 12",
     "XADD @stream0 * field $new",
     "XADD @stream1 * field $new",
+    "XADD @stream2 * field $new",
 ];
 
 const READ_SCRIPT: &str = "return {redis.call('GET', KEYS[1]), \
@@ -189,7 +195,13 @@ impl Generator<'_> {
         ["GET @unwritten", &read].map(|line| self.request(Kind::Single, &[line])).into()
     }
 
-    /// The writes that give an element to every waiter on the keys of the first tag.
+    /// A blocking command that gets no element before the faults have ended.
+    pub fn long_wait(&mut self) -> Request {
+        let line = self.any(LONG_WAITS);
+        self.request(Kind::Blocking, &[line])
+    }
+
+    /// The writes that give an element to every waiter. The generator must have only one tag.
     pub fn elements(&mut self) -> Vec<Request> {
         ELEMENTS.iter().map(|line| self.request(Kind::Single, &[line])).collect()
     }

@@ -40,9 +40,10 @@ pub fn find(
         in_flight.retain(|request| operations[request.number].last_steps() >= steps);
 
         for InFlight { number, was_explained } in &mut in_flight {
-            // A dry run is slow, so a write keeps its result until one of its keys changes.
+            // A dry run is slow, so a write without guards keeps its result until one of its keys changes.
             let operation = &operations[*number];
-            if !operation.batch.is_write() || applied.changes_any(&operation.keys()) {
+            let is_plain_write = operation.batch.is_write() && operation.batch.guards.is_empty();
+            if !is_plain_write || applied.changes_any(&operation.keys()) {
                 *was_explained = None;
             }
             let explain = || is_explained(&replay, &mut interpreter, operation);
