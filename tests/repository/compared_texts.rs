@@ -404,7 +404,6 @@ const STORED_ERRORS: &[(&str, &[&str])] = &[
         "src/request/operation.rs",
         &[
             "ERR unknown command",
-            "ERR {}",
             "ERR LBOUND can't be greater than UBOUND",
             "ERR ENX flag requires an expiration",
             "ERR applied increment would overflow",

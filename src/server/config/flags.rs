@@ -157,7 +157,8 @@ pub struct Flags {
 
     /// A host name that browsers may use.
     ///
-    /// The node checks the name over loopback, and while it requires no login. An example is the name of a reverse proxy. Can be given several times.
+    /// The node checks the name over loopback, and while it requires no login. An example is the name of
+    /// a reverse proxy. Can be given several times.
     #[arg(long, env = "CACHED_HTTP_HOST", value_name = "NAME", value_delimiter = ',')]
     #[arg(help_heading = "Security")]
     pub(super) http_host: Vec<String>,
