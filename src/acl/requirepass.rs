@@ -156,8 +156,8 @@ pub(crate) enum Consent {
     OnlyNode,
     /// The files of several members, which are all nodes. They replace the leader's recorded password.
     AllMembers,
-    /// The files of one shard, or that of a node which has become alone. Other clients may use the
-    /// old password, so it stays.
+    /// The files of one shard, or the file of a node that has become alone. Other clients may use
+    /// the old password, so it stays.
     Partial,
 }
 

@@ -17,7 +17,7 @@ use super::syntax::{CommandError, SYNTAX, TimeUnit, wrong_arity};
 use super::value::Value;
 use crate::util::encoding::{Malformed, Reader, Wire, parse_i64, wire_enum};
 
-/// The error for a type and number other than those of INCREX.
+/// The error for a type and a number that don't stand for INCREX.
 pub const UNKNOWN: Malformed = Malformed("unknown operation");
 
 /// The error for keys or arguments that don't suit INCREX.

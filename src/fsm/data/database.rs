@@ -71,8 +71,9 @@ struct Share {
 ///
 /// Invariants: each item with an [end](Item::end_ms) has one entry with that time: in `expiry` if its
 /// key has an expiry time, and otherwise in `emptying`. `member_expiry` has one for each hash whose
-/// fields have expiry times, and `id_expiry` for each stream whose record names that of an idempotent
-/// id. `totals` covers exactly the items in `slots`. A scratch store keeps neither the indexes nor the hash.
+/// fields have expiry times, and `id_expiry` for each stream whose record has the expiry time of an
+/// idempotent id. `totals` covers exactly the items in `slots`. A scratch store keeps neither the indexes
+/// nor the hash.
 #[derive(Debug)]
 pub struct Database {
     pub(super) slots: Slots,

@@ -12,7 +12,7 @@
 //!
 //! A producer is the 128-bit hash of its name. The ordinal of a message is the number of ids added before
 //! it. Expiry times are log times, which never fall with the ordinal, so the expired messages are the first of `BY_AGE`. They count
-//! as absent, and each XADD removes a few. From format 8 on, the store also removes those of idle streams.
+//! as absent, and each XADD removes a few. From format 8 on, the store also removes them from idle streams.
 
 use std::ops::{Range, RangeInclusive};
 
