@@ -32,6 +32,11 @@ impl Pulse {
             return None;
         }
         self.due_at = now + timeout / 10;
-        Some(if now.since(self.heard_at) > timeout / 2 { Beat::Silence } else { Beat::Alive })
+        Some(if self.is_silent(now, timeout) { Beat::Silence } else { Beat::Alive })
+    }
+
+    /// Whether the other end has been silent for half the request timeout.
+    pub fn is_silent(&self, now: Time, timeout: Duration) -> bool {
+        now.since(self.heard_at) > timeout / 2
     }
 }

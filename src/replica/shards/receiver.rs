@@ -60,6 +60,13 @@ impl ReceivingNode {
         }
 
         let Some(sender) = self.senders.get_mut(&tunnel) else { return };
+
+        // After a stall of this node, the sending node has given the tunnel up. A blocking pop that
+        // has waited in the socket would take an element for a client that is gone.
+        if !matches!(event, Tunnel::Open(..)) && sender.pulse.is_silent(net.now, net.timeout) {
+            net.traffic.events.push((tunnel, Tunnel::Closed));
+            return self.remove(net, tunnel);
+        }
         sender.pulse.heard_at = net.now;
 
         match event {
@@ -268,6 +275,22 @@ mod tests {
         assert_eq!(resumes(&net), 1);
         receiver.pause(&mut net, Ticket { number: 5, ..ticket });
         assert_eq!(resumes(&net), 2);
+    }
+
+    #[test]
+    fn a_request_that_has_waited_out_a_stall_of_the_receiving_node_is_not_executed() {
+        for (stall_ms, is_executed) in [(1400, true), (1600, false)] {
+            let (mut receiver, mut net, _) = with_sender();
+            net.timeout = Duration::from_secs(3);
+            net.now = Time::from_millis(stall_ms);
+            let ticket = Ticket { connection: 8, number: 0 };
+            let request = Tunnel::Request(ticket, Request::Ping, AuthContext::default());
+            receiver.on_tunnel(&mut net, 1, request);
+
+            let has_request = net.local.iter().any(|input| matches!(input, Input::Request { .. }));
+            assert_eq!(has_request, is_executed);
+            assert_eq!(net.traffic.events.contains(&(1, Tunnel::Closed)), !is_executed);
+        }
     }
 
     #[test]

@@ -101,6 +101,7 @@ impl Lifecycle {
         let is_refusing = restrictions.hold == Some(Hold::Refuse);
         if is_refusing
             && !self.is_refusing
+            && !self.is_ending()
             && let Some(warning) = self.other_cluster_warning(facts)
         {
             log::warn!("{}: {warning}", self.beginning.flags.name);

@@ -45,7 +45,11 @@ pub fn append(
             Err(own)
         }
         (Err(error), _) => {
-            Err(invalid(format!("with the flags in {EXTRA_FLAGS}: {}", reason_of(&error))))
+            let reason = reason_of(&error);
+            Err(invalid(format!(
+                "with the flags in {EXTRA_FLAGS}: {reason}. Quotes have no effect in that \
+                 variable, so give a value with spaces in the command"
+            )))
         }
     }
 }
