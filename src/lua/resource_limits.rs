@@ -100,7 +100,8 @@ impl LimitedState {
                 largest_bytes: 0.into(),
                 collect_at_bytes: (LEAST_MEMORY_BYTES / 2).into(),
                 steps: 0.into(),
-                ticks_for_memory: true.into(),
+                // Otherwise `steps` would count the frees during the setup, which depend on addresses.
+                ticks_for_memory: false.into(),
                 main,
                 inner_allocate,
                 inner_argument,
