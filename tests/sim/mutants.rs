@@ -102,7 +102,7 @@ const NOTICED: &[(Mutant, u64, u64)] = &[
     (Mutant::ScriptMissesPendingFlush, MIXED_SEEDS + 4, 200),
     (Mutant::IdleWriteLacksVersion, MIXED_SEEDS + 4, 200),
     (Mutant::ReadingExecIgnoresVersions, MIXED_SEEDS + 4, 200),
-    (Mutant::ReadSeesLaterWrite, MIXED_SEEDS + 7, 200),
+    (Mutant::ReadSeesLaterWrite, MIXED_SEEDS + 13, 200),
     (Mutant::BlockedReaderSleeps, MIXED_SEEDS + 4, 200),
 ];
 
