@@ -16,6 +16,7 @@
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::{self, Arc};
 use std::{fs, io};
 
 use tokio::sync::Mutex;
@@ -146,12 +147,19 @@ pub struct RecordFile {
     saved: Mutex<Option<StartRecord>>,
     /// Whether the last attempt to write it has failed.
     has_failed: Cell<bool>,
+    /// Whether the node has stopped. The writing thread holds this lock.
+    is_closed: Arc<sync::Mutex<bool>>,
 }
 
 impl RecordFile {
     pub fn new(dir: PathBuf, saved: Option<StartRecord>, record: StartRecord) -> Self {
-        let has_failed = Cell::new(false);
-        Self { dir, record: RefCell::new(record), saved: Mutex::new(saved), has_failed }
+        Self {
+            dir,
+            record: RefCell::new(record),
+            saved: Mutex::new(saved),
+            has_failed: Cell::new(false),
+            is_closed: Arc::default(),
+        }
     }
 
     pub fn has_checksum(&self, checksum: u32) -> bool {
@@ -185,8 +193,19 @@ impl RecordFile {
 
         let written = record.clone();
         let dir = self.dir.clone();
-        let result = spawn_blocking(move || written.save(&dir)).await;
+        let is_closed = Arc::clone(&self.is_closed);
+        let write = move || {
+            let is_closed = is_closed.lock().expect("a panic ends the process");
+            if *is_closed { Ok(()) } else { written.save(&dir) }
+        };
+        let result = spawn_blocking(write).await;
         self.on_saved(result.unwrap_or_else(|error| Err(error.into())), record, &mut saved);
+    }
+
+    /// Waits for a write in progress, and prevents later ones. The node may now set its files aside, and
+    /// a late write would put half of the record into its new directory.
+    pub fn close(&self) {
+        *self.is_closed.lock().expect("a panic ends the process") = true;
     }
 
     /// Takes the result of a write. A failure never stops the node, which tries again.
@@ -219,6 +238,19 @@ impl RecordFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_closed_record_is_not_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RecordFile::new(dir.path().to_owned(), None, StartRecord::default());
+        file.save_changes().await;
+        assert_eq!(StartRecord::load(dir.path()), Some(StartRecord::default()));
+
+        file.close();
+        file.record.borrow_mut().node = 1;
+        file.save_changes().await;
+        assert_eq!(StartRecord::load(dir.path()), Some(StartRecord::default()));
+    }
 
     #[test]
     fn a_record_is_read_back_without_the_plain_hash_and_is_ignored_if_any_byte_is_damaged() {

@@ -65,8 +65,11 @@ impl SmallFiles {
         }
     }
 
-    /// Stores the last acknowledged indexes of a node that stops. This blocks.
+    /// Stores the last acknowledged indexes of a node that stops, and closes its record. This blocks.
     pub fn close(&self, group: &Group) {
         self.acknowledged_file.save(group.acknowledged_indexes().clone());
+        if let Some(file) = &self.record_file {
+            file.close();
+        }
     }
 }
