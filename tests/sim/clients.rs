@@ -198,6 +198,10 @@ impl Client {
             Act::Increment if self.has_collections => {
                 vec![call(&format!("RPUSH {} {:040}", tagged(COUNTER), self.connection))]
             }
+            Act::WritePair(value) if plan.has_absolute_expiry => {
+                let expire = Command::Expire { key: key("absent"), expiry: Expiry::AtMs(1) };
+                PAIR.iter().map(|name| plain(name, *value)).chain([expire]).collect()
+            }
             Act::WritePair(value) if self.has_collections => {
                 write_pair(PAIR, *value, &plan.tag("p"), plan.first_format())
             }

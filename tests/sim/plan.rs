@@ -19,7 +19,7 @@ pub const SECOND: u64 = 1_000_000;
 /// For how long faults happen.
 pub const FAULTS_US: u64 = 50 * SECOND;
 
-/// The same with shards.
+/// For how long faults happen in a run with shards.
 const SHARD_FAULTS_US: u64 = 15 * SECOND;
 
 /// The largest factor by which messages of a slow peer take longer.
@@ -267,6 +267,8 @@ pub struct Plan {
     pub checks_outcomes: bool,
     /// Whether further clients mix all kinds of requests, for the oracle.
     pub has_mixed_clients: bool,
+    /// Whether each write of the pair also has an absolute expiry time, for a key that doesn't exist.
+    pub has_absolute_expiry: bool,
     pub start: Start,
     /// What happens to one shard after the other faults.
     pub disaster: Option<Disaster>,
@@ -477,6 +479,7 @@ impl Plan {
                 && ((UNLISTED_SEEDS..LOAD_SEEDS).contains(&seed)
                     || seed >= SHARD_SEEDS + UNLISTED_SEEDS),
             has_mixed_clients: false,
+            has_absolute_expiry: false,
             start: Start::of_cluster(seed),
         }
     }

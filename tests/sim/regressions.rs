@@ -4,7 +4,7 @@
 use rand::SeedableRng;
 use rand::rngs::Xoshiro256PlusPlus;
 
-use super::plan::Plan;
+use super::plan::{Fault, Plan};
 use super::run;
 use super::starts::Start;
 use super::world::World;
@@ -59,25 +59,34 @@ fn no_key_expires_early_if_nodes_with_wrong_clocks_restart_during_an_election() 
     assert!(world.trace.count_of("crashes with an old clock note") > 0);
 }
 
-/// Checks that a seed passes, and that it still has the situation which its trace counts by this name.
-fn assert_passes_with(seed: u64, situation: &str) {
-    let mut world = World::new(seed, false);
-    world.run();
-    assert!(world.trace.count_of(situation) > 0, "seed {seed} has no {situation}");
+/// Checks that runs with this plan pass, up to one whose trace counts the situation. `first_seed` had
+/// that situation when it was chosen.
+fn assert_passes_with(plan: &Plan, first_seed: u64, situation: &str) {
+    let has_situation = |seed| {
+        let rng = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut world = World::with_plan(plan.clone(), rng, false);
+        world.run();
+        println!("seed {seed} has {} {situation}", world.trace.count_of(situation));
+        world.trace.count_of(situation) > 0
+    };
+    assert!((first_seed..first_seed + 50).any(has_situation), "no run has {situation}");
 }
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_retry_with_an_absolute_expiry_time_may_be_refused_while_the_clocks_are_untrusted() {
-    assert_passes_with(1_799_519_723_088, "retries refused for a wrong time");
+    let mut plan = World::new(1_799_519_723_088, false).plan;
+    plan.faults = vec![Fault::CrashWithWrongClocks];
+    plan.has_absolute_expiry = true;
+    plan.has_collections = false;
+    assert_passes_with(&plan, 0, "retries refused for a wrong time");
 }
 
 #[test]
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_shard_that_was_upgraded_alone_leaves_once_the_first_shard_is_upgraded() {
-    for seed in [2_001_799_519_723_117, 2_001_799_519_723_206] {
-        assert_passes_with(seed, "upgrades finished for a move");
-    }
+    let plan = World::new(2_001_799_519_723_117, false).plan;
+    assert_passes_with(&plan, 7, "upgrades finished for a move");
 }
 
 /// The snapshot comes in tiny chunks, and each lost one costs a second.

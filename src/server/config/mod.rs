@@ -330,9 +330,10 @@ mod tests {
             let flags = ["--listen", "--peer-listen", "--listen-cashe", "--join", "--http-host"];
             let config = parse(&flags.map(|flag| [flag, list]).concat()).unwrap();
             let Settings { listen, peer_listen, listen_cashe, join, http, .. } = config;
-            for elements in [listen, peer_listen, listen_cashe, join, http.hosts] {
+            for elements in [listen, peer_listen, listen_cashe, join] {
                 assert_eq!(elements, ["a:1", "b:2"], "{list:?}");
             }
+            assert_eq!(http.hosts, ["a:1", "b:2", "a:1"], "the advertised address comes last");
         }
         assert!(parse(&["--listen", " "]).unwrap_err().contains("name an address"));
         assert!(!parse(&["--join", "a:1 u:open sesame@b:2"]).unwrap_err().contains("open"));

@@ -12,7 +12,7 @@ use raftcache::wal::{self, Identity};
 use super::committed::{Change, CommittedLog, Step};
 use crate::faulty_disk::{Crash, FaultyDisk};
 
-/// What a step has done.
+/// The result of one step of the replay.
 #[derive(Default)]
 pub struct Applied {
     /// The reply of its entry; `None` if that has no command.
