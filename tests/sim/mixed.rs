@@ -23,7 +23,7 @@ use connection::{Direct, Resp, first_key};
 use requests::{Generator, Kind, Request};
 
 /// The kinds of events that have to happen in seeds with these clients.
-pub const EVENT_KINDS: [&str; 20] = [
+pub const EVENT_KINDS: [&str; 19] = [
     "conditions on versions",
     "flushes",
     "looks through a front end after UNKNOWN",
@@ -34,7 +34,6 @@ pub const EVENT_KINDS: [&str; 20] = [
     "oracle: requests that waited for the commit of an unknown write",
     "oracle: scripts with an entry",
     "oracle: scripts without an entry",
-    "oracle: waiters without an element",
     "oracle: writes with an entry",
     "oracle: writes without an entry",
     "pipelines of reads that waited as bytes",

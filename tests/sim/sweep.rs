@@ -15,7 +15,8 @@ use super::{Outcome, load, mixed, run, setting, shards};
 const FIRST_FIXED_SEED: u64 = UNLISTED_SEEDS + 1;
 
 /// The kinds of events that have to happen in plain seeds.
-const EVENT_KINDS: [&str; 90] = [
+const EVENT_KINDS: [&str; 91] = [
+    "oracle: waiters without an element",
     "address changes",
     "answered retries",
     "blocked classes of links",

@@ -145,8 +145,7 @@ pub(super) fn refuse_the_upgrade() {
 }
 
 /// Adds nodes of the release to a cluster of this version, while clients write at them. Such a node
-/// is in format 1 until it has applied the cluster's format. It holds back writes
-/// until it knows the users, but it forwards the request for a session at once.
+/// is in format 1 until it has applied the cluster's format, and holds back writes until then.
 pub(super) fn join_a_newer_leader() {
     let mut rollout = start();
     for node in 0..3 {
@@ -162,16 +161,16 @@ pub(super) fn join_a_newer_leader() {
     data.write(&mut rollout.cluster.user(), 0);
     rollout.cluster.outrun_absent_nodes();
 
-    let has_forwarded_in_format_1 = (0..4).any(|_| join_under_load(&mut rollout));
-    assert!(has_forwarded_in_format_1, "no newcomer has opened a session before its snapshot");
+    let had_clients_in_format_1 = (0..4).any(|_| join_under_load(&mut rollout));
+    assert!(had_clients_in_format_1, "no newcomer has had clients before its snapshot");
     assert_eq!(rollout.cluster.wait_leader(), leader);
     rollout.verify();
     rollout.cluster.nodes.iter().for_each(application::assert_works);
     rollout.cluster.assert_equal_state_hashes();
 }
 
-/// Adds a node of the release, whose clients write from its first moment. Returns whether the leader
-/// has opened a session for it before it has applied the cluster's format.
+/// Adds a node of the release, whose clients write from its first moment. Returns whether it has
+/// answered a client before it has applied the cluster's format.
 fn join_under_load(rollout: &mut Rollout) -> bool {
     let cluster = &mut rollout.cluster;
     let number = cluster.add_joining();
@@ -180,6 +179,7 @@ fn join_under_load(rollout: &mut Rollout) -> bool {
     node.program = released("cached");
     node.start();
 
+    let first_format = eventually("the newcomer answers", || format_of(node));
     let mut user = node.user();
     eventually("the newcomer opens a session", || {
         match user.ask(async |client| client.call(Request::OpenSession).await) {
@@ -187,13 +187,12 @@ fn join_under_load(rollout: &mut Rollout) -> bool {
             other => Err(format!("{other:?}")),
         }
     });
-    let has_forwarded_in_format_1 = format_of(node).unwrap() == Format::V1;
     cluster.wait_voter(number);
 
     // Nodes compare their state hashes every 1,024 entries.
     load.wait_for(1100);
     rollout.written.push(load.stop());
-    has_forwarded_in_format_1
+    first_format == Format::V1
 }
 
 /// Checks that a node of the release can join a new cluster only with this version.
