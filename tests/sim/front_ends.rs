@@ -1,4 +1,4 @@
-//! A real front end between one client and its node. Like that of a node with one thread, it serves
+//! A real front end between one client and its node. As at a node with one thread, it serves
 //! reads between two turns, and keeps them as bytes while they wait for their read index.
 
 use std::io::{self, ErrorKind, IoSlice};
@@ -229,7 +229,7 @@ impl FrontEnd {
             frontend.deliver([], node);
         }
 
-        // Each front end would report its own buffers as those of the whole node.
+        // Each front end would report its own buffers as the whole node's buffers.
         let needs_turn = frontend.needs_turn();
         let mut inputs = Vec::new();
         frontend.take_inputs(&mut inputs);

@@ -1,5 +1,5 @@
 //! The directories of simulated clusters in the formats below the floor. Version 0.9 has recorded
-//! those of format 6, and version 0.8 the others. This version can't make new ones.
+//! format 6, and version 0.8 the earlier formats. This version can't make new ones.
 //!
 //! Each cluster has data of all kinds that its format has, in a snapshot and in the log after it,
 //! and was killed under load. Except in the recording with shards, each node has another tail: a

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | order | Positions never decrease from one request of a connection to the next, within a slot |
 //! | UNKNOWN | A request that begins after an UNKNOWN, at that process and on one of its keys, lies behind that write if it is ever committed |
-//! | WATCH | No entry between the position of a WATCH and that of its successful EXEC changes a watched key |
+//! | WATCH | No entry between the positions of a WATCH and its successful EXEC changes a watched key |
 //! | one entry each | No two replies rest on the same command of the log |
 //!
 //! The first three rules only say that a position has to be late enough. So each reply begins at its
