@@ -104,6 +104,32 @@ fn a_key_that_unapplied_entries_create_and_delete_makes_exec_fail_at_every_node(
     }
 }
 
+/// The first write sets the base of all versions, so the versions predicted before it are too low.
+#[test]
+fn a_key_that_is_created_and_deleted_right_behind_the_clusters_first_write_makes_exec_fail() {
+    let mut cluster = with_slow_commits();
+    let leader = cluster.leader().unwrap();
+    let log_time_ms = |cluster: &Cluster| cluster.nodes[&leader].router.group().fsm().log_time_ms();
+    watch(&mut cluster, leader, "lock");
+    let other_watch = send_watch(&mut cluster, (leader, 2), "other");
+    cluster.wait_for(other_watch);
+
+    // The first write is synced alone, and the next entries arrive before its commit.
+    cluster.send(leader, 1, set("first", "v"));
+    cluster.run_ms(5);
+    cluster.run_until("a sync", |cluster| cluster.now_ms.is_multiple_of(cluster.fsync_ms));
+    assert_eq!(log_time_ms(&cluster), 0);
+    cluster.send(leader, 1, set("lock", "taken"));
+    let deletion = cluster.send(leader, 1, delete("lock"));
+    // This EXEC makes the leader predict the entries before it.
+    send_exec(&mut cluster, (leader, 2), "other", Command::set(key("other"), "v"));
+
+    cluster.run_until("the first write", |cluster| log_time_ms(cluster) > 0);
+    assert_eq!(cluster.reply(deletion), None);
+    let exec = send_exec(&mut cluster, (leader, WATCHER), "lock", Command::set(key("result"), "v"));
+    assert!(!has_passed(&mut cluster, exec));
+}
+
 #[test]
 fn an_exec_that_only_reads_sees_the_life_of_a_key_in_its_own_pipeline() {
     for role in [0, 1] {

@@ -71,6 +71,9 @@ pub struct SpeculativeState {
     seen: u64,
     /// All keys are unknown until this entry is applied.
     unknown_until: u64,
+    /// The last entry that was predicted before the cluster's first write was applied. That write sets
+    /// the base of all versions, so the predicted versions are too low.
+    unversioned_until: u64,
     /// The last applied entry when keys were last released, and when none was left.
     released_at: u64,
     emptied_at: u64,
@@ -234,7 +237,9 @@ impl SpeculativeState {
     /// Whether an unapplied entry gives a key a higher version than this. Returns `None` if entries
     /// have to be applied first.
     pub(crate) fn stores_after(&mut self, fsm: &Fsm, key: &Key, version: u64) -> Option<bool> {
-        if self.awaits_entries(fsm) || !self.knows(key) {
+        // A script that has ended without an entry leaves no entry to wait for.
+        let has_low_versions = self.unversioned_until.min(self.seen) > fsm.applied;
+        if self.awaits_entries(fsm) || has_low_versions || !self.knows(key) {
             return None;
         }
         Some(self.keys.contains_key(key) && self.store.was_stored_after(key, version))
@@ -494,6 +499,9 @@ impl SpeculativeState {
 
     /// Prepares the execution of the entry with this index.
     fn execution<'a>(&'a mut self, fsm: &'a Fsm, index: u64, max_bytes: usize) -> Execution<'a> {
+        if fsm.log_time_ms == 0 {
+            self.unversioned_until = index;
+        }
         self.store.grace_ms = fsm.store.grace_ms;
         Execution {
             beneath: Some(Beneath { store: &fsm.store, opened: &self.keys, cleared_dbs: 0 }),
