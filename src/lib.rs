@@ -139,6 +139,9 @@ extern crate self as raftcache;
 #[path = "../tests/support/faulty_disk.rs"]
 mod faulty_disk;
 #[cfg(test)]
+#[path = "../tests/support/lone_router.rs"]
+mod lone_router;
+#[cfg(test)]
 #[path = "../tests/support/ports.rs"]
 mod ports;
 #[cfg(test)]

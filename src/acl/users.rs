@@ -155,7 +155,7 @@ impl Users {
         self.is_provisional
     }
 
-    /// Returns these users as the front ends of a node with a local password see them. The hash differs
+    /// Returns these users as the front end of a node with a local password sees them. The hash differs
     /// from that of the replicated users.
     pub(crate) fn with_local_password(&self, local: LocalPassword) -> Self {
         let hash = digest(&(self.hash, local.removed.len() as u64).encoded());

@@ -73,10 +73,12 @@ pub fn write(
             return Some((request, Continuation::Info(write, Some(status.clone()))));
         }
         (Continuation::Info(write, Some(status)), Reply::Answers(counts)) => {
-            write(&status, counts, out)
+            write(&status, counts, node, out)
         }
         // The keys can't be counted now, but INFO can still report the node's status.
-        (Continuation::Info(write, Some(status)), Reply::Error(..)) => write(&status, &[], out),
+        (Continuation::Info(write, Some(status)), Reply::Error(..)) => {
+            write(&status, &[], node, out)
+        }
         (Continuation::Status(write), Reply::Status(status)) => write(status, node, out),
 
         (Continuation::OtherNodes(executed), _) => clients::write_total(&executed, reply, out),

@@ -144,7 +144,7 @@ fn run_at_exec(
     };
 
     match continuation {
-        Continuation::Info(write, _) => write(status, answers, out),
+        Continuation::Info(write, _) => write(status, answers, call.node, out),
         Continuation::Status(write) => write(status, call.node, out),
         Continuation::Configure(apply) => match &exec.configure_error {
             Some(error) => write_error(error, out),

@@ -444,8 +444,7 @@ fn usage(call: &Invocation<'_>, figure: UseFigure) -> PlanResult {
     const NOTE: &str = "Please note that when switching between policies at runtime LRU and LFU \
                         data will take some time to adjust.";
     let refuse = |why| Err(format!("ERR An LFU maxmemory policy is {why}. {NOTE}").into());
-    let node_info = call.node.node_settings();
-    let has_lfu = matches!(node_info.memory.eviction.order(), Some(EvictionOrder::Lfu));
+    let has_lfu = matches!(call.node.counts().memory.eviction.order(), Some(EvictionOrder::Lfu));
     if figure == UseFigure::Frequency && !has_lfu {
         return refuse("not selected, access frequency not tracked");
     }
@@ -454,7 +453,7 @@ fn usage(call: &Invocation<'_>, figure: UseFigure) -> PlanResult {
     }
 
     // The node doesn't know when the key was used before it started.
-    let uptime_s = node_info.uptime_s.cast_signed();
+    let uptime_s = call.node.view().uptime.as_secs().cast_signed();
     let shape = ReplyShape::Custom(Box::new(move |answers, out| match answers.as_slice() {
         [_, Answer::Integer(uses)] if figure == UseFigure::Frequency => out.integer(*uses),
         [Answer::Integer(idle_s), _] => out.integer(uptime_s.min(*idle_s)),

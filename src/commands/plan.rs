@@ -164,7 +164,7 @@ type Configure = dyn FnOnce(&mut dyn NodeContext) + Send;
 
 pub type WriteStatus = fn(&Status, &dyn NodeContext, &mut ReplyWriter<'_>);
 
-type WriteInfo = dyn Fn(&Status, &[Answer], &mut ReplyWriter<'_>) + Send;
+type WriteInfo = dyn Fn(&Status, &[Answer], &dyn NodeContext, &mut ReplyWriter<'_>) + Send;
 
 pub type PlanResult = Result<Plan, CommandError>;
 

@@ -494,7 +494,7 @@ fn plan(call: &mut Invocation<'_>) -> PlanResult {
         call.node.count_command(name, CommandEvent::Failed(error));
     }
     // For the slow log, a command that needs no request takes no time.
-    if call.node.latency_settings().is_slow(Duration::ZERO) {
+    if call.node.view().records.slow_log.settings.is_slow(Duration::ZERO) {
         call.node.note_slow_command(&PendingCommands::shown(call.spec, call.args));
     }
     plan

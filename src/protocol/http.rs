@@ -204,7 +204,7 @@ impl HttpCodec {
 
         let host = head.host()?;
         // A page can also reach a node at its outer address, or through a container's published port.
-        let requires_login = node.users().user_of(Login::ANONYMOUS).is_err();
+        let requires_login = node.view().users.user_of(Login::ANONYMOUS).is_err();
         if self.is_loopback || !requires_login {
             self.settings.check_host(head, host)?;
         }

@@ -44,7 +44,7 @@ use crate::acl::{AuthContext, Calls, Login, User};
 use crate::commands::SessionAction;
 pub use crate::commands::context::limits::Limits;
 pub use crate::commands::context::protocol::Protocol;
-pub use crate::commands::context::{denial_log, node_context, slow_log};
+pub use crate::commands::context::{denial_log, node_context, node_view, slow_log};
 use crate::request::shards::Slots;
 use crate::request::{Expected, Reply, Request};
 use crate::util::encoding::Malformed;

@@ -94,7 +94,7 @@
 //!        55 sentinel            port u32, then 0 | 1, term u64, number u64, master u128
 //!        56 client command      number u64, then 0 kill, filter | 1 unblock, id u64, as error u8
 //!                               | 2 pause, ms u64, writes only u8 | 3 unpause
-//!        57 answer to 56        number u64, front ends u32, count u64, is found u8
+//!        57 answer to 56        number u64, parts u32, count u64, is found u8
 //!        58 chained forward     as 34, then id of the write that it follows u64
 //!        59 memory with volume  as 45, then weight that the volume holds u64
 //!        64 ask for state hash  index u64, 0

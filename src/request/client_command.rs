@@ -46,16 +46,16 @@ pub struct KillFilter {
     pub spares_subscribers: bool,
 }
 
-/// What a command has done at one front end.
+/// What a command has done at one node.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ClientAnswer {
     /// The number that the asking node has given the command.
     pub number: u64,
-    /// The number of answers that this node gives: one for each of its front ends.
-    pub front_ends: u32,
+    /// The number of answers that this node gives. That is 1, but in 0.9 each I/O thread answers.
+    pub parts: u32,
     /// The number of clients that were closed or unblocked.
     pub count: u64,
-    /// Whether the command names one client by its id or address, and this front end has it.
+    /// Whether the command names one client by its id or address, and this node has it.
     pub is_found: bool,
 }
 
@@ -88,6 +88,6 @@ wire_enum! { ClientCommand, "unknown command about clients";
 
 wire_structs! {
     KillFilter { id, address, local_address, user, min_age_s, spares_normal, spares_subscribers }
-    ClientAnswer { number, front_ends, count, is_found }
+    ClientAnswer { number, parts, count, is_found }
     Tally { count, is_found, silent }
 }

@@ -36,6 +36,7 @@
 //! | `settings` | a change of the cluster's settings |
 //! | `shards` | slots, the map of the shards, and the requests about it |
 //! | `warnings` | the catalogue of the warnings in a status |
+//! | `counts` | the counters and gauges of a node, for INFO and the metrics |
 //! | `released` | reads the facts that released versions send only as sentences |
 //! | `glob` | the patterns of KEYS and SCAN |
 //! | `expected` | keys to load into the CPU caches in advance |
@@ -54,6 +55,7 @@ pub mod client_list;
 #[doc(hidden)]
 pub mod command;
 mod condition;
+mod counts;
 pub(crate) mod directory;
 mod error;
 #[doc(hidden)]
@@ -93,6 +95,8 @@ pub(crate) use batch::USUAL_WATCHED_KEYS;
 pub use batch::{Batch, Guard, MAX_PARTS, max_answer_bytes};
 pub use call::Call;
 pub use command::{Command, Condition, DATABASES, Expiry, Key, Only, Test};
+#[doc(hidden)]
+pub use counts::Counts;
 pub use declaration::{Access, Category, Declaration};
 pub use error::ErrorKind;
 pub use eviction::{

@@ -5,10 +5,9 @@
 //!
 //! # Threads
 //!
-//! One thread runs the event loop. It owns the router. On a small machine it also runs the
-//! `frontend`, which serves the clients, so a request needs no switch between
-//! threads. With `--io-threads`, several front ends have a thread each. The links to other nodes
-//! stay on the thread of the event loop. Three more threads do work that would block it: one writes
+//! One thread runs the event loop. It owns the router, the `frontend`, which serves the clients, and
+//! the links to other nodes, so a request needs no switch between threads. With `--io-threads`, further
+//! threads help it to read and write the clients' sockets. Three more do work that would block it: one writes
 //! and fsyncs the journal (the write-ahead log), one reads and writes snapshot files, and one frees
 //! the disk space of deleted files (all in `disk`). Further threads accept clients, watch tokio's
 //! timers, write the node's log, hash passwords, do the cryptography of handshakes, and free large
@@ -25,18 +24,15 @@
 //! | `config` | turns flags and environment variables into settings |
 //! | `queues` | carries inputs from the other tasks and threads to the event loop |
 //! | `disk` | runs the disk threads, and keeps the small files of the data directory |
-//! | `client_io` | opens the ports for clients, and runs the front ends |
 //! | `peers` | finds and authenticates the other nodes, and exchanges messages with them |
 //! | `lifecycle` | opens the data directory, and gets this node into a cluster: by bootstrapping, joining, a rebuild or a restore |
 //! | `demo` | is `cached demo`: it runs a cluster in child processes, and kills its leader |
 //! | `offline` | has the subcommands of `cached`; all but the demo work on a data directory |
-//! | `event_loop` | runs the turns; it also describes the path of a request |
+//! | `event_loop` | opens the ports for clients, and runs the turns; it also describes the path of a request |
 //!
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/operate/members.md"))]
 #![cfg_attr(any(doc, doctest), doc = include_str!("../docs/reference/node-health.md"))]
 
-#[doc(hidden)]
-pub mod client_io;
 #[doc(hidden)]
 pub mod config;
 mod demo;
@@ -66,8 +62,8 @@ pub use config::{Flags, Settings};
 pub use error::StartError;
 
 use crate::util::format::{DEBUG_BUILD_WARNING, IS_DEBUG_BUILD};
-use client_io::ports::ClientPorts;
 use event_loop::EventLoop;
+use event_loop::client_ports::ClientPorts;
 use event_loop::tasks::Runtime;
 use system::service_manager::SupervisedStart;
 

@@ -7,17 +7,21 @@
 use std::cell::RefCell;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use raftcache::replica::group::{Input, Ticket};
+use raftcache::fsm::{Fsm, Limits};
+use raftcache::replica::group::{Input, Now, Ticket};
+use raftcache::replica::router::Router;
 use raftcache::request::{Answer, Item, Reply, Request};
-use raftcache::server::frontend::{ClientLimits, Frontend, Host, Output, TcpSockets};
+use raftcache::server::frontend::{ClientLimits, Frontend, Node, Output, TcpSockets};
 use raftcache::server::system::listen::listen;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::{LocalSet, yield_now};
 use tokio::time::{sleep, timeout};
+
+use crate::lone_router::lone_router;
 
 const SHORT: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,21 +40,16 @@ fn run(test: impl Future<Output = ()>) {
     }));
 }
 
-/// A [`Host`] of the front end on which every read waits for a turn.
-struct Follower;
-
-impl Host for Follower {
-    fn seed(&self) -> u64 {
-        1
-    }
-
-    fn is_caught_up(&self) -> bool {
-        true
-    }
+/// Lends a router that has taken no turn, so that every read waits for the test.
+fn lend<T>(router: &RefCell<Router>, borrow: impl FnOnce(Node) -> T) -> T {
+    let router = &mut *router.borrow_mut();
+    let usage = Default::default;
+    borrow(Node { router, clock: &Now::default, instant: &Instant::now, random: || 1, usage })
 }
 
 struct Server {
     frontend: RefCell<Frontend>,
+    router: RefCell<Router>,
     address: SocketAddr,
 }
 
@@ -58,9 +57,10 @@ impl Server {
     fn start(limits: ClientLimits) -> Self {
         let listeners = listen("--listen", &["127.0.0.1:0".to_owned()]).unwrap();
         let address = listeners[0].local_addr().unwrap();
-        let sockets = TcpSockets::start(listeners, 1, || ()).unwrap();
-        let frontend = Frontend::for_each(sockets, &limits, address.port()).remove(0);
-        Self { frontend: RefCell::new(frontend), address }
+        let sockets = TcpSockets::start(listeners, 0, || ()).unwrap();
+        let frontend = Frontend::new(sockets, &limits, address.port()).unwrap();
+        let router = RefCell::new(lone_router(Fsm::new(Limits::default())));
+        Self { frontend: RefCell::new(frontend), router, address }
     }
 
     async fn connect(&self) -> TcpStream {
@@ -68,7 +68,7 @@ impl Server {
     }
 
     fn connection_count(&self) -> usize {
-        self.frontend.borrow().shared().connection_count()
+        self.frontend.borrow().connection_count()
     }
 
     /// Runs the front end until it has requests.
@@ -85,10 +85,9 @@ impl Server {
                 sleep(Duration::from_millis(1)).await
             }
             let mut frontend = self.frontend.borrow_mut();
-            frontend.poll(&mut Follower).unwrap();
+            lend(&self.router, |node| frontend.poll(node)).unwrap();
             let mut inputs = Vec::new();
             frontend.take_inputs(&mut inputs);
-            frontend.renew_budget();
             let requests: Vec<_> = inputs.into_iter().filter_map(request).collect();
             if !requests.is_empty() {
                 return requests;
@@ -97,7 +96,8 @@ impl Server {
     }
 
     fn deliver(&self, replies: Vec<(Ticket, Reply)>) {
-        self.frontend.borrow_mut().deliver([Output::Replies(replies)], &mut Follower);
+        let outputs = [Output::Replies(replies)];
+        lend(&self.router, |node| self.frontend.borrow_mut().deliver(outputs, node));
     }
 
     /// Replies to all requests, forever.

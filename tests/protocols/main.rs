@@ -18,6 +18,8 @@ mod codecs;
 #[expect(dead_code, reason = "this suite measures only peaks")]
 mod counted_memory;
 mod http;
+#[path = "../support/lone_router.rs"]
+mod lone_router;
 mod peer_links;
 #[path = "../support/properties.rs"]
 mod properties;

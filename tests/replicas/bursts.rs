@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::counted_memory::peak_memory;
 use crate::{get, set, value};
 
-/// The four lowest bits of a seed choose the node, the machine, the number of front ends and that of
+/// The four lowest bits of a seed choose the node, the machine, the number of I/O threads and that of
 /// stalled clients. These seeds cover each pair of such choices.
 const SEEDS: [u64; 6] = [0b0000, 0b0101, 0b1100, 0b1001, 0b0011, 0b1110];
 
@@ -87,7 +87,7 @@ impl Exchange {
     }
 }
 
-/// Starts a cluster with a string and a hash of `large_bytes` each, and the front ends of one node.
+/// Starts a cluster with a string and a hash of `large_bytes` each, and the front end of one node.
 fn start(is_at_leader: bool, limits: &ClientLimits, large_bytes: usize) -> Crowd {
     let mut cluster = Cluster::with(3, |it| it.max_pending_bytes = limits.buffers_total_bytes / 8);
     cluster.run_ms(200);

@@ -57,9 +57,9 @@ pub struct Cluster {
     pub replies: BTreeMap<(NodeId, Ticket), Reply>,
     /// The bytes that each connection was pushed, in RESP3.
     pub pushed: BTreeMap<(NodeId, u64), Vec<u8>>,
-    /// The pushes as they are, if a test has real front ends. They don't reach `pushed` then.
+    /// The pushes as they are, if a test has a real front end. They don't reach `pushed` then.
     pub shared_pushes: Option<Vec<SharedPush>>,
-    /// Whether the test or its front ends lift the fences behind failed requests.
+    /// Whether the test or its front end lifts the fences behind failed requests.
     pub keeps_fences: bool,
     /// The connections of clients that their nodes have closed.
     pub closed: BTreeSet<(NodeId, u64)>,

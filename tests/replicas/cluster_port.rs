@@ -321,7 +321,7 @@ fn a_transaction_is_redirected_unless_it_follows_watch_or_only_reads() {
     assert_eq!(cluster.wait_for(write), moved("x", leader));
     assert_eq!(cluster.wait_for(asked), Reply::GuardFailed);
 
-    // An I/O thread may pass it on before it learns of the MOVED.
+    // The front end may have passed it on before it has got the MOVED.
     let asked = send_as(&mut cluster, follower, 6, "set", watched);
     assert_eq!(cluster.wait_for(asked), Reply::GuardFailed);
 }
@@ -394,7 +394,7 @@ fn a_leader_that_is_cut_off_redirects_a_key_whose_write_it_can_never_settle() {
     assert_eq!(error(&cluster.call(leader, CLIENT, increment("n"))).0, ErrorKind::Unknown);
     cluster.run_ms(1500);
 
-    let directory = cluster.nodes[&leader].router.directory();
+    let directory = cluster.nodes[&leader].router.directory().clone();
     let stand_in = id(directory.cluster_stand_in.unwrap());
     assert_eq!(cluster.call(leader, CLIENT, increment("n")), moved("n", stand_in));
     assert_eq!(directory.master_at(true), Some((&format!("client{}", stand_in.0)[..], 5001)));

@@ -7,14 +7,12 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raftcache::acl::AuthContext;
-use raftcache::raft::{NodeId, ReadId};
-use raftcache::replica::group::{Config, Counts, Input, Now, PeerMessage, ReadPermit};
+use raftcache::raft::NodeId;
+use raftcache::replica::group::{Config, Input, Now, PeerMessage};
 use raftcache::replica::router::Router;
-use raftcache::request::{Reply, Request};
+use raftcache::request::Reply;
 use raftcache::server::frontend::{
-    ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
-    Wake,
+    ClientLimits, Frontend, LISTENERS, Node, NumberedSocket, Output, Readiness, Socket, Sockets,
 };
 
 use crate::cluster::Cluster;
@@ -77,60 +75,31 @@ impl Sockets for OneSocket {
         Ok(())
     }
 
-    fn wake(&self) -> Wake {
-        Arc::new(|| ())
-    }
-
-    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>> {
         let Some(socket) = self.unaccepted.take() else { return Ok(None) };
-        self.id = next_id();
+        self.id = 1;
         Ok(Some((self.id, Box::new(socket))))
     }
 
     fn stop_listening(&mut self) {}
 }
 
-/// A router with the simulated clocks, and the time of its front end.
-pub struct SimulatedHost<'a> {
-    pub router: &'a mut Router,
-    pub now: Now,
-    pub instant: Instant,
-}
-
-impl Host for SimulatedHost<'_> {
-    fn now(&self) -> Instant {
-        self.instant
-    }
-
-    fn seed(&self) -> u64 {
-        1
-    }
-
-    fn counts(&self) -> Counts {
-        self.router.counts()
-    }
-
-    fn read(
-        &mut self,
-        permit: &mut ReadPermit,
-        id: u64,
-        request: &Request,
-        auth: &AuthContext,
-    ) -> Option<Reply> {
-        self.router.try_serve_read(permit, id, request, auth, || self.now)
-    }
-
-    fn request_read_index(
-        &mut self,
-        id: u64,
-        request: &Request,
-        auth: &AuthContext,
-    ) -> Option<ReadId> {
-        self.router.request_read_index(id, request, auth)
-    }
-
-    fn confirmed_read(&self) -> Option<ReadId> {
-        self.router.group().confirmed_read()
+/// Gives a front end the outputs of a turn, and runs its rounds until it waits. `instant` is its time.
+pub fn run_rounds(
+    frontend: &mut Frontend<impl Sockets>,
+    mut outputs: Vec<Output>,
+    router: &mut Router,
+    now: Now,
+    instant: Instant,
+) {
+    frontend.wait(Duration::ZERO).unwrap();
+    loop {
+        let usage = Default::default;
+        let node = Node { router, clock: &|| now, instant: &|| instant, random: || 1, usage };
+        frontend.deliver(outputs.drain(..), node);
+        if !frontend.needs_round() {
+            return;
+        }
     }
 }
 
@@ -164,6 +133,8 @@ pub struct Client {
     pub reply_bytes: usize,
     /// The number of requests that the front end has handed to the router.
     pub passed_on: usize,
+    /// Further outputs for the front end.
+    pub outputs: Vec<Output>,
 }
 
 impl Client {
@@ -172,7 +143,7 @@ impl Client {
         cluster.keeps_fences = true;
         let wire = Arc::<Mutex<Wire>>::default();
         let sockets = OneSocket { unaccepted: Some(FakeSocket(Arc::clone(&wire))), id: LISTENERS };
-        let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
+        let mut frontend = Frontend::new(sockets, &ClientLimits::default(), 1).unwrap();
         frontend.set_request_timeout(Config::new("", 0).request_timeout);
         let mut client = Self {
             cluster,
@@ -183,6 +154,7 @@ impl Client {
             delayed: VecDeque::new(),
             reply_bytes: 0,
             passed_on: 0,
+            outputs: Vec::new(),
         };
 
         // The nodes get used to their slow links.
@@ -252,8 +224,8 @@ impl Client {
     /// Gives the front end the outputs of the last turn, and its inputs to the next.
     fn run_front_end(&mut self) {
         let cluster = &mut self.cluster;
-        let mut outputs =
-            Vec::from_iter(cluster.held.drain(..).map(|(_, ticket)| Output::Paused(ticket)));
+        let mut outputs = std::mem::take(&mut self.outputs);
+        outputs.extend(cluster.held.drain(..).map(|(_, ticket)| Output::Paused(ticket)));
         let replies = std::mem::take(&mut cluster.replies);
         self.reply_bytes += replies.values().map(Reply::size_bytes).sum::<usize>();
         let replies = replies.into_iter().map(|((_, ticket), reply)| (ticket, reply));
@@ -261,13 +233,7 @@ impl Client {
 
         let now = cluster.now();
         let node = cluster.nodes.get_mut(&self.node).unwrap();
-        let host = &mut SimulatedHost { router: &mut node.router, now, instant: self.instant };
-        self.frontend.renew_budget();
-        self.frontend.wait(Duration::ZERO, host).unwrap();
-        self.frontend.deliver(outputs, host);
-        while self.frontend.needs_round() {
-            self.frontend.deliver([], host);
-        }
+        run_rounds(&mut self.frontend, outputs, &mut node.router, now, self.instant);
 
         let needs_turn = self.frontend.needs_turn();
         let mut inputs = Vec::new();

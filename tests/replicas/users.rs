@@ -1,5 +1,7 @@
 //! A request is authorised against the users in the state from which it is answered.
 
+use std::time::Duration;
+
 use raftcache::acl::{AuthContext, Login, Users};
 use raftcache::fsm::{Action, Fsm, Limits, Proposal};
 use raftcache::raft::{EntryId, Membership, NodeId, ReadMode, SnapshotMeta};
@@ -8,12 +10,14 @@ use raftcache::request::security::Rule;
 use raftcache::request::{
     Batch, Command, ErrorKind, Key, Reply, Request, SecurityChange, SessionStamp,
 };
+use raftcache::server::frontend::Output;
 use raftcache::util::format::Format;
 use raftcache::wal::StdDisk;
 use raftcache::wal::snapshot_file::{SnapshotReader, SnapshotWriter};
 
 use crate::cluster::{CLUSTER, Cluster, id, remaining_node};
 use crate::collections::call;
+use crate::front_end::Client;
 use crate::members::{is_voter, join};
 use crate::read_permits::read_without_turn;
 use crate::{error, get, increment, is_stored, set, stale, value};
@@ -147,11 +151,11 @@ fn a_restarted_node_forgets_a_change_that_was_never_committed() {
     assert_eq!(value(&cluster.call(leader, 2, get("k"))).unwrap(), "v");
 }
 
-#[test]
-fn a_follower_gets_the_users_of_a_snapshot_before_its_keys() {
+/// Lets a follower miss a change of `default`, and returns the cluster while it loads the snapshot.
+fn loading_change(rules: &str) -> (Cluster, NodeId, NodeId) {
     let (mut cluster, [leader, follower, _]) = three(|cluster| cluster.snapshot_log_bytes = 4000);
     let journal = cluster.kill(follower);
-    change(&mut cluster, "-get");
+    change(&mut cluster, rules);
     let changed = cluster.nodes[&leader].router.group().raft().applied();
     cluster.run_until_mut("a compaction", |cluster| {
         cluster.call(leader, 1, set("k", &"v".repeat(500)));
@@ -160,6 +164,36 @@ fn a_follower_gets_the_users_of_a_snapshot_before_its_keys() {
     cluster.start(follower.0, journal);
     cluster.nodes.get_mut(&follower).unwrap().files.loads_slowly = true;
     cluster.run_until("the snapshot", |cluster| cluster.raft(follower).is_loading());
+    (cluster, leader, follower)
+}
+
+#[test]
+fn a_node_that_loads_a_snapshot_calls_no_password_wrong() {
+    let (cluster, _, follower) = loading_change("-keys");
+    let mut client = Client::connect(cluster, follower);
+    let rules = Vec::from_iter(Rule::parse(b">old").unwrap());
+    let change = SecurityChange::SetUser { name: "default".into(), rules };
+    let users = Users::default().changed_in(Format::NEWEST, 1, &change).unwrap();
+    client.outputs.push(Output::Users(users.into()));
+
+    for (is_loading, error) in [(true, "-LOADING"), (false, "-WRONGPASS")] {
+        client.cluster.nodes.get_mut(&follower).unwrap().files.loads_slowly = is_loading;
+        client.run_ms(1000);
+        assert_eq!(client.cluster.raft(follower).is_loading(), is_loading);
+
+        client.send(&["AUTH new".to_owned()]);
+        for _ in 0..50 {
+            client.instant += Duration::from_millis(100);
+            client.run_ms(100);
+        }
+        let reply = client.take_replies();
+        assert!(reply.starts_with(error), "{reply}");
+    }
+}
+
+#[test]
+fn a_follower_gets_the_users_of_a_snapshot_before_its_keys() {
+    let (mut cluster, leader, follower) = loading_change("-get");
     assert_eq!(users_hash(&cluster, follower), users_hash(&cluster, leader));
     cluster.nodes.get_mut(&follower).unwrap().files.loads_slowly = false;
     assert!(is_denied(cluster.call(follower, 1, get("k"))));

@@ -78,7 +78,10 @@ const LAYERS: [(&str, &str); 28] = [
     ("replica/peer", "encoding format types request acl protocol raft group"),
     ("replica/lifecycle", "address request raft wal group router protocol peer"),
     ("replica/storage", "encoding format types request raft fsm wal group"),
-    ("server/frontend", "address format types request acl commands group protocol peer tls os"),
+    (
+        "server/frontend",
+        "address format types request acl commands group router protocol peer tls os",
+    ),
 ];
 
 /// The folders whose parts may import each other in no circle. [`part_of`] says what a part is.
@@ -295,7 +298,7 @@ fn layers_import_only_what_lies_below() {
 fn wrong_imports_are_found() {
     for (file, allowed, forbidden) in [
         ("server/frontend/mod.rs", "crate::replica::group::Input", "super::config::Flags"),
-        ("server/frontend/net/mod.rs", "super::host", "crate::replica::router::Router"),
+        ("server/frontend/net/mod.rs", "super::node", "crate::server::disk::Journal"),
         ("replica/group/core.rs", "crate::raft::Raft", "crate::replica::router::Router"),
         ("replica/group/mod.rs", "crate::types::Call", "crate::types::collection::Rows"),
         ("replica/router/turn.rs", "crate::util::format::Format", "crate::util::units"),
@@ -425,11 +428,11 @@ fn circles_are_found() {
 fn a_circle_within_the_front_end_is_found() {
     let files = [
         ("src/server/frontend/mod.rs", ""),
-        ("src/server/frontend/client.rs", "use super::host::Host;"),
-        ("src/server/frontend/host.rs", "use crate::server::frontend::client::Client;"),
+        ("src/server/frontend/client.rs", "use super::node::Node;"),
+        ("src/server/frontend/node.rs", "use crate::server::frontend::client::Client;"),
     ];
     let circle = shortest_circle(&files.map(|(file, code)| (file.to_owned(), code.to_owned())));
-    assert!(circle.unwrap().contains("client -> server/frontend/host"));
+    assert!(circle.unwrap().contains("client -> server/frontend/node"));
 }
 
 /// The ways in which code looks at the name of a command, or at its group.

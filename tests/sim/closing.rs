@@ -7,15 +7,13 @@
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
 use raftcache::replica::group::{Input, Ticket};
 use raftcache::request::{self, Answer, Reply, Value};
 use raftcache::server::frontend::{
-    ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
-    Wake,
+    ClientLimits, Frontend, LISTENERS, Node, NumberedSocket, Output, Readiness, Socket, Sockets,
 };
 use rand::RngExt;
 
@@ -70,36 +68,13 @@ impl Sockets for OneClient {
         Ok(())
     }
 
-    fn wake(&self) -> Wake {
-        Arc::new(|| {})
-    }
-
-    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>> {
         let Some(socket) = self.waiting.take() else { return Ok(None) };
-        self.id = next_id();
+        self.id = 1;
         Ok(Some((self.id, Box::new(socket))))
     }
 
     fn stop_listening(&mut self) {}
-}
-
-/// The node as its front end sees it.
-struct Node {
-    now: Instant,
-}
-
-impl Host for Node {
-    fn now(&self) -> Instant {
-        self.now
-    }
-
-    fn seed(&self) -> u64 {
-        1
-    }
-
-    fn is_caught_up(&self) -> bool {
-        true
-    }
 }
 
 struct Client {
@@ -107,6 +82,7 @@ struct Client {
     machine: usize,
     epoch: u64,
     frontend: Frontend<OneClient>,
+    polls: usize,
     /// The time at which the socket has failed, in the simulation and for the front end.
     closed_us: u64,
     closed_at: Instant,
@@ -153,12 +129,8 @@ impl World {
         }
 
         let sockets = OneClient { waiting: Some(Closed(pipeline.as_str().into())), id: LISTENERS };
-        let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
+        let mut frontend = Frontend::new(sockets, &ClientLimits::default(), 1).unwrap();
         frontend.set_request_timeout(Duration::from_micros(TIMEOUT_US));
-        let mut node = Node { now: Instant::now() };
-        for _ in 0..2 {
-            frontend.poll(&mut node).unwrap();
-        }
 
         let machine = self.enter_any_machine();
         let client = Client {
@@ -166,8 +138,9 @@ impl World {
             machine,
             epoch: self.machines[machine].epoch,
             frontend,
+            polls: 0,
             closed_us: self.now,
-            closed_at: node.now,
+            closed_at: Instant::now(),
             writes,
             lengths: BTreeMap::new(),
             has_failed: false,
@@ -193,7 +166,7 @@ impl World {
             matches!(reply, Reply::Error(Busy | NoLeader | NotServing | Unknown, _));
         self.trace.count("writes of closed sockets");
 
-        let own = Ticket { connection: client.frontend.sockets().id, ..ticket };
+        let own = Ticket { connection: client.frontend.sockets.id, ..ticket };
         self.run_front_end(ticket.connection, Some(Output::Replies(vec![(own, reply.clone())])));
     }
 
@@ -209,17 +182,30 @@ impl World {
             return;
         }
 
-        let now = client.closed_at + Duration::from_micros(self.now - client.closed_us);
-        let mut node = Node { now };
         let mut inputs = Vec::new();
-        loop {
-            client.frontend.renew_budget();
-            client.frontend.deliver(output.take(), &mut node);
-            client.frontend.take_inputs(&mut inputs);
-            if !client.frontend.needs_round() {
-                break;
+        self.in_shard(client.shard, |world| {
+            let instant = client.closed_at + Duration::from_micros(world.now - client.closed_us);
+            let machine = &mut world.machines[client.machine];
+            let now = machine.clock.read(world.now);
+            let router = &mut machine.process.as_mut().expect("the node runs").router;
+            loop {
+                // One poll reports the client, and the next one its socket.
+                let is_new = client.polls < 2;
+                if is_new {
+                    client.polls += 1;
+                    client.frontend.wait(Duration::ZERO).unwrap();
+                }
+
+                let usage = Default::default;
+                let node =
+                    Node { router, clock: &|| now, instant: &|| instant, random: || 1, usage };
+                client.frontend.deliver(output.take(), node);
+                client.frontend.take_inputs(&mut inputs);
+                if !is_new && !client.frontend.needs_round() {
+                    break;
+                }
             }
-        }
+        });
 
         let mut has_ended = false;
         for mut input in inputs {

@@ -24,7 +24,7 @@ struct Mark {
 /// The work of a process.
 #[derive(Default)]
 pub struct Costs {
-    /// The time until which its ordering thread is applying entries.
+    /// The time until which its event loop is applying entries.
     pub busy_until: u64,
     done_bytes: u64,
     /// The last applied entry, and the work on the next one, which may take several turns and jobs.

@@ -1,6 +1,7 @@
-//! A real front end between one client and its node. As at a node with one thread, it serves
-//! reads between two turns, and keeps them as bytes while they wait for their read index.
+//! A real front end between one client and its node. It serves reads
+//! between two turns, and keeps them as bytes while they wait for their read index.
 
+use std::cell::RefCell;
 use std::io::{self, ErrorKind, IoSlice};
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -8,13 +9,10 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
-use raftcache::acl::AuthContext;
-use raftcache::raft::ReadId;
-use raftcache::replica::group::{Counts, Effects, Input, Now, ReadPermit, Ticket};
-use raftcache::request::{Reply, Request, Value};
+use raftcache::replica::group::{Effects, Input, Now, Ticket};
+use raftcache::request::Value;
 use raftcache::server::frontend::{
-    ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
-    Wake,
+    ClientLimits, Frontend, LISTENERS, Node, NumberedSocket, Output, Readiness, Socket, Sockets,
 };
 
 use super::clock;
@@ -106,73 +104,13 @@ impl Sockets for OneSocket {
         Ok(())
     }
 
-    fn wake(&self) -> Wake {
-        Arc::new(|| {})
-    }
-
     // Several of these front ends share a router, so they can't number their connections themselves.
-    fn accept(&mut self, _: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>> {
         let Some(socket) = self.unaccepted.take() else { return Ok(None) };
         Ok(Some((self.connection, Box::new(socket))))
     }
 
     fn stop_listening(&mut self) {}
-}
-
-/// The node as its front end sees it between two turns.
-struct Node<'a> {
-    process: &'a mut Process,
-    /// The node's clocks, and the clock of the front end.
-    now: Now,
-    instant: Instant,
-    /// The number of reads that were served once a read index had come, from the one that waited for it.
-    reads_after_wait: u64,
-}
-
-impl Host for Node<'_> {
-    fn now(&self) -> Instant {
-        self.instant
-    }
-
-    fn seed(&self) -> u64 {
-        1
-    }
-
-    fn counts(&self) -> Counts {
-        self.process.router.counts()
-    }
-
-    fn read(
-        &mut self,
-        permit: &mut ReadPermit,
-        id: u64,
-        request: &Request,
-        auth: &AuthContext,
-    ) -> Option<Reply> {
-        let has_waited = matches!(permit, ReadPermit::After(_)) || self.reads_after_wait > 0;
-        let Process { router, last_reading, .. } = &mut *self.process;
-        let read_clock = || clock::read_by_node(last_reading, self.now);
-        let reply = router.try_serve_read(permit, id, request, auth, read_clock)?;
-        self.reads_after_wait += u64::from(has_waited);
-        Some(reply)
-    }
-
-    fn request_read_index(
-        &mut self,
-        id: u64,
-        request: &Request,
-        auth: &AuthContext,
-    ) -> Option<ReadId> {
-        self.process.router.request_read_index(id, request, auth)
-    }
-
-    fn confirmed_read(&self) -> Option<ReadId> {
-        self.process.router.group().confirmed_read()
-    }
-
-    fn is_caught_up(&self) -> bool {
-        self.process.router.has_read_lease(self.now)
-    }
 }
 
 /// What a front end has done until it had to wait.
@@ -203,7 +141,7 @@ impl FrontEnd {
     pub fn new(connection: u64, request_timeout: Duration) -> Self {
         let wire = Arc::<Mutex<Wire>>::default();
         let sockets = OneSocket { unaccepted: Some(FakeSocket(Arc::clone(&wire))), connection };
-        let mut frontend = Frontend::for_each(vec![sockets], &ClientLimits::default(), 1).remove(0);
+        let mut frontend = Frontend::new(sockets, &ClientLimits::default(), 1).unwrap();
         frontend.set_request_timeout(request_timeout);
         Self { frontend, wire, outputs: Vec::new(), start: Instant::now(), wake_us: 0 }
     }
@@ -215,18 +153,29 @@ impl FrontEnd {
 
     /// Runs the front end until it waits. `now` is what the clocks of its node show at `now_us`.
     pub fn run(&mut self, process: &mut Process, now: Now, now_us: u64) -> Round {
-        let instant = self.start + Duration::from_micros(now_us);
-        let node = &mut Node { process, now, instant, reads_after_wait: 0 };
-        let frontend = &mut self.frontend;
-        if frontend.sockets().unaccepted.is_some() {
-            frontend.poll(node).unwrap();
-        }
+        // A round without new bytes and without outputs has been woken by a read index.
+        let has_news = !self.outputs.is_empty() || !self.wire.lock().unwrap().requests.is_empty();
+        let is_accepted = self.frontend.sockets.unaccepted.is_none();
 
-        frontend.renew_budget();
-        frontend.wait(Duration::ZERO, node).unwrap();
-        frontend.deliver(self.outputs.drain(..), node);
+        let last_reading = RefCell::new(&mut process.last_reading);
+        let clock = &|| clock::read_by_node(&mut last_reading.borrow_mut(), now);
+        let instant = self.start + Duration::from_micros(now_us);
+        let instant = &|| instant;
+        let mut run_round = |frontend: &mut Frontend<OneSocket>, outputs: Vec<Output>| {
+            let router = &mut process.router;
+            let usage = Default::default;
+            frontend.deliver(outputs, Node { router, clock, instant, random: || 1, usage });
+        };
+
+        let frontend = &mut self.frontend;
+        if !is_accepted {
+            frontend.wait(Duration::ZERO).unwrap();
+            run_round(frontend, Vec::new());
+        }
+        frontend.wait(Duration::ZERO).unwrap();
+        run_round(frontend, std::mem::take(&mut self.outputs));
         while frontend.needs_round() {
-            frontend.deliver([], node);
+            run_round(frontend, Vec::new());
         }
 
         // Each front end would report its own buffers as the whole node's buffers.
@@ -235,12 +184,13 @@ impl FrontEnd {
         frontend.take_inputs(&mut inputs);
         inputs.retain(|input| !matches!(input, Input::Buffers(_)));
 
+        let replies = self.take_replies();
         Round {
+            has_served_waiting_bytes: !has_news && replies.len() > 1,
             inputs,
             needs_turn,
             wake_us: self.next_wake_us(now_us),
-            replies: self.take_replies(),
-            has_served_waiting_bytes: node.reads_after_wait > 1,
+            replies,
         }
     }
 

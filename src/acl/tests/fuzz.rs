@@ -7,13 +7,12 @@ use std::sync::{Arc, LazyLock};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::BytesMut;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::protocol::binary::{BinaryCodec, decode_reply, encode_request};
 use crate::protocol::http::HttpCodec;
 use crate::protocol::node_context::NodeContext;
-use crate::protocol::slow_log::SlowLog;
+use crate::protocol::node_view::{NodeView, Records};
 use crate::protocol::{Codec, Decoded, Limits};
 use crate::request::{Password, Reply};
 
@@ -127,18 +126,17 @@ fn fuzz_binary_frames() {
     });
 }
 
-#[derive(Default)]
-struct ClosedNode(Mutex<SlowLog>);
+struct ClosedNode;
 
 impl NodeContext for ClosedNode {
-    fn users(&self) -> Arc<Users> {
+    fn view(&self) -> NodeView<'_> {
         static USERS: LazyLock<Arc<Users>> =
             LazyLock::new(|| after(&[set("default", ">se:same"), set("a", "on >se:same")]).into());
-        Arc::clone(&USERS)
+        NodeView { users: &USERS, ..NodeView::default() }
     }
 
-    fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
-        self.0.lock()
+    fn records(&mut self) -> &mut Records {
+        unreachable!("no command runs")
     }
 
     fn has_login(&self) -> bool {
@@ -158,8 +156,7 @@ fn fuzz_authorization_header() {
 
         let value = damaged(rng, valid.as_bytes());
         let head = [b"GET /status HTTP/1.0\r\nAuthorization: ", &value[..], b"\r\n\r\n"].concat();
-        let decoded =
-            HttpCodec::default().decode_with(&mut head[..].into(), &mut ClosedNode::default());
+        let decoded = HttpCodec::default().decode_with(&mut head[..].into(), &mut ClosedNode);
 
         let text = String::from_utf8_lossy(&value);
         match decoded.unwrap() {

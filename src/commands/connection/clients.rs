@@ -196,7 +196,7 @@ fn parse_filter(call: &Invocation<'_>) -> Result<(KillFilter, bool), CommandErro
             }
             b"ADDR" => filter.address = Some(address_of(value)),
             b"LADDR" => filter.local_address = Some(address_of(value)),
-            b"USER" if call.node.users().find(value).is_some() => {
+            b"USER" if call.node.view().users.find(value).is_some() => {
                 filter.user = Some(Bytes::copy_from_slice(value));
             }
             b"USER" => return Err(format!("ERR No such user '{}'", call.text(i + 1)).into()),

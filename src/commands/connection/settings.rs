@@ -155,7 +155,7 @@ const MAX_NAME_BYTES: usize = 1 << 10;
 fn auth(call: &mut Invocation<'_>) -> PlanResult {
     let user = match call.len() {
         2 if call.node.catch_up().is_pending() => return Ok(Plan::Pending),
-        2 if call.node.users().knows_no_password() => {
+        2 if call.node.view().users.knows_no_password() => {
             return Err("ERR AUTH <password> called without any password configured for the \
                         default user. Are you sure your configuration is correct?"
                 .into());
@@ -251,7 +251,7 @@ fn hello(call: &mut Invocation<'_>) -> PlanResult {
     let role = match call.state.port {
         Port::Sentinel => None,
         // In this reply alone, Redis has the newer word for a slave.
-        _ if call.node.directory().master_at(call.state.port == Port::Cluster).is_some() => {
+        _ if call.node.view().directory.master_at(call.state.port == Port::Cluster).is_some() => {
             Some("replica")
         }
         Port::Cluster | Port::Usual => Some("master"),

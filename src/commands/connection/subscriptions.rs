@@ -77,7 +77,7 @@ fn subscribe(call: &mut Invocation<'_>, kind: TopicKind) -> PlanResult {
     // In a transaction, the user may have lost a permission since the command was authorised.
     if !call.node.is_sentinel_guest()
         && let Some(client) = call.node.own_client()
-        && let Some(user) = call.node.users().find(client.user.as_bytes())
+        && let Some(user) = call.node.view().users.find(client.user.as_bytes())
     {
         let is_pattern = kind == TopicKind::Pattern;
         (1..call.len()).try_for_each(|i| user.check_channel(&call[i], is_pattern))?;
@@ -216,7 +216,7 @@ pub fn check_confirmed(changes: &Changes, node: &dyn NodeContext) -> Result<(), 
         return Ok(());
     }
     let Some(client) = node.own_client() else { return Ok(()) };
-    let users = node.users();
+    let users = node.view().users;
     let user = users.find(client.user.as_bytes());
     let mut added = changes.iter().filter(|(_, is_on)| **is_on);
     added.try_for_each(|(topic, _)| check_topic(user.ok_or(Denial::NoLogin)?, topic))

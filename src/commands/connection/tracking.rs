@@ -59,7 +59,7 @@ fn set(call: &mut Invocation<'_>, tracking: Option<Tracking>) {
 
 /// CLIENT TRACKING ON or OFF. A repeated ON replaces the options, but adds to the earlier prefixes.
 fn tracking(call: &mut Invocation<'_>) -> PlanResult {
-    if call.is(2, "on") && !call.state.knows_slots() && call.node.has_shards() {
+    if call.is(2, "on") && !call.state.knows_slots() && call.node.view().has_shards {
         return Err("ERR with shards, tracking needs a cluster client and --listen-cluster".into());
     }
 

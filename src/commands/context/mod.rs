@@ -4,6 +4,7 @@ mod client_info;
 pub mod denial_log;
 pub mod limits;
 pub mod node_context;
+pub mod node_view;
 pub mod protocol;
 pub mod slow_log;
 pub mod statistics;

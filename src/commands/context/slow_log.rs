@@ -97,14 +97,8 @@ impl SlowLog {
         self.next_id += 1;
     }
 
-    /// Adds a sample of an event if it took at least as long as the threshold. `now_s` returns the
-    /// seconds since 1970. It is called only then, because every request is an event.
-    pub fn note_event(&mut self, event: &'static str, took: Duration, now_s: impl Fn() -> u64) {
-        if !self.settings.is_event(took) {
-            return;
-        }
-
-        let at_s = now_s();
+    /// Adds a sample of an event, at a time in seconds since 1970.
+    pub fn add_event(&mut self, event: &'static str, took: Duration, at_s: u64) {
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let event = self.events.entry(event).or_default();
         event.longest_ms = event.longest_ms.max(ms);
@@ -165,18 +159,16 @@ mod tests {
     #[test]
     fn an_event_keeps_the_longest_sample_of_each_second() {
         let mut slow = SlowLog::default();
-        slow.note_event("turn", Duration::from_secs(9), || 1);
-        assert!(slow.events.is_empty(), "the threshold of 0 turns it off");
+        assert!(!slow.settings.is_event(Duration::from_secs(9)), "the threshold of 0 turns it off");
 
-        slow.settings.latency_threshold = MS;
         for (at_s, ms) in [(1, 20), (1, 50), (1, 30), (2, 10)] {
-            slow.note_event("turn", ms * MS, || at_s);
+            slow.add_event("turn", ms * MS, at_s);
         }
         let expected = LatencyEvent { samples: [(1, 50), (2, 10)].into(), longest_ms: 50 };
         assert_eq!(slow.events["turn"], expected);
 
         for at_s in 3..1000 {
-            slow.note_event("turn", MS, || at_s);
+            slow.add_event("turn", MS, at_s);
         }
         let samples = &slow.events["turn"].samples;
         assert_eq!(

@@ -34,7 +34,7 @@ commands! {
     /// Describes a user.
     "ACL GETUSER username"
     "acl|getuser" 3 [LOCAL AT_EXEC NO_SCRIPT]
-        [Admin] => |call| match call.node.users().find(&call[2]) {
+        [Admin] => |call| match call.node.view().users.find(&call[2]) {
         Some(user) => call.reply(|out| write_user(user, out)),
         None => call.reply(|out| out.null()),
     };
@@ -68,7 +68,7 @@ commands! {
 
 /// ACL DRYRUN. `spec` is the command that begins at argument 3.
 pub fn dry_run(call: &Invocation<'_>, spec: Option<&Spec>) -> PlanResult {
-    let users = call.node.users();
+    let users = call.node.view().users;
     let missing = |what, i| format!("ERR {what} '{}' not found", call.text(i));
     let user = users.find(&call[2]).ok_or_else(|| missing("User", 2))?;
 
@@ -163,7 +163,7 @@ fn genpass(call: &mut Invocation<'_>) -> PlanResult {
 
 /// Replies with a text for each user, in the order of their names.
 fn list(call: &Invocation<'_>, describe: fn(&User) -> Vec<u8>) -> PlanResult {
-    let mut texts: Vec<_> = call.node.users().iter().map(describe).collect();
+    let mut texts: Vec<_> = call.node.view().users.iter().map(describe).collect();
     texts.sort();
     call.reply(|out| out.list(&texts))
 }
@@ -198,14 +198,15 @@ fn log(call: &mut Invocation<'_>) -> PlanResult {
     let count = match call.len() {
         2 => 10,
         3 if call.is(2, "RESET") => {
-            call.node.clear_denials();
+            call.node.records().denials.entries.clear();
             return call.ok();
         }
         3 => usize::try_from(call.integer(2)?).unwrap_or(0),
         _ => return Err(call.bad_options()),
     };
 
-    let (entries, now_ms) = call.node.denials();
+    let entries = &call.node.view().records.denials.entries;
+    let now_ms = call.node.wall_time_ms().unwrap_or(0);
     call.reply(|out| {
         out.array(entries.len().min(count));
         for entry in entries.iter().take(count) {

@@ -9,7 +9,8 @@ use log::LevelFilter;
 
 use super::redis_settings as settings;
 use crate::acl::Calls;
-use crate::commands::context::node_context::{ClientSettings, NodeContext, PERCENTILES};
+use crate::commands::context::node_context::{NodeContext, PERCENTILES};
+use crate::commands::context::node_view::ClientSettings;
 use crate::commands::context::slow_log::LatencySettings;
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, Spec, batch_request};
 use crate::request::event::MAX_PUSHED_BYTES;
@@ -56,15 +57,16 @@ fn settings(
     call: &Invocation<'_>,
     mut is_wanted: impl FnMut(&str) -> bool,
 ) -> Vec<(&'static str, String)> {
-    let node_info = call.node.node_settings();
-    let latency = call.node.latency_settings();
+    let node = call.node.view();
+    let counts = call.node.counts();
+    let latency = node.records.slow_log.settings;
     let slowlog_threshold_us = latency
         .slowlog_threshold
         .map_or(-1, |least| i64::try_from(least.as_micros()).unwrap_or(i64::MAX));
-    let needs_no_password = call.node.users().default_user().needs_no_password;
-    let ClientSettings { idle_timeout_s, keepalive_s, output_limit_bytes, subscriber_limit_bytes } =
-        node_info.client_settings;
-    let subscriber_limit_bytes = subscriber_limit_bytes.unwrap_or(MAX_PUSHED_BYTES);
+    let needs_no_password = node.users.default_user().needs_no_password;
+    let clients = node.client_settings;
+    let output_limit_bytes = clients.output_limit_bytes;
+    let subscriber_limit_bytes = clients.subscriber_limit_bytes.unwrap_or(MAX_PUSHED_BYTES);
 
     // A value is made only if it is wanted, because most calls ask for one setting.
     let effective: [(&str, &dyn Fn() -> String); _] = [
@@ -74,27 +76,25 @@ fn settings(
             )
         }),
         ("databases", &|| DATABASES.to_string()),
-        ("election-timeout-ms", &|| node_info.election_timeout.as_millis().to_string()),
-        ("io-threads", &|| node_info.io_threads.to_string()),
+        ("election-timeout-ms", &|| counts.election_timeout.as_millis().to_string()),
+        ("io-threads", &|| node.io_threads.to_string()),
         ("latency-monitor-threshold", &|| latency.latency_threshold.as_millis().to_string()),
         ("latency-tracking-info-percentiles", &|| {
             PERCENTILES.map(|share| share.to_string()).join(" ")
         }),
-        ("loglevel", &|| name_of_level(call.node.log_level()).to_owned()),
-        ("maxclients", &|| node_info.clients_limit.to_string()),
-        ("maxmemory", &|| node_info.memory.bytes.to_string()),
-        ("maxmemory-policy", &|| node_info.memory.eviction.name().to_owned()),
-        (ALL_SHARDS, &|| if node_info.notifies_all_shards { "yes" } else { "no" }.to_owned()),
-        ("port", &|| node_info.port.to_string()),
-        ("protected-mode", &|| {
-            if call.node.has_protected_mode() { "yes" } else { "no" }.to_owned()
-        }),
+        ("loglevel", &|| name_of_level(node.log_level).to_owned()),
+        ("maxclients", &|| clients.max_clients.to_string()),
+        ("maxmemory", &|| counts.memory.bytes.to_string()),
+        ("maxmemory-policy", &|| counts.memory.eviction.name().to_owned()),
+        (ALL_SHARDS, &|| if counts.notifies_all_shards { "yes" } else { "no" }.to_owned()),
+        ("port", &|| node.port.to_string()),
+        ("protected-mode", &|| if node.has_protected_mode { "yes" } else { "no" }.to_owned()),
         ("proto-max-bulk-len", &|| call.limits.value_bytes.to_string()),
         ("requirepass", &|| if needs_no_password { "" } else { "(hidden)" }.to_owned()),
         ("slowlog-log-slower-than", &|| slowlog_threshold_us.to_string()),
         ("slowlog-max-len", &|| latency.slowlog_length.to_string()),
-        ("tcp-keepalive", &|| keepalive_s.to_string()),
-        ("timeout", &|| idle_timeout_s.to_string()),
+        ("tcp-keepalive", &|| clients.keepalive_s.to_string()),
+        ("timeout", &|| clients.idle_timeout_s.to_string()),
     ];
 
     let mut found = Vec::new();
@@ -106,9 +106,9 @@ fn settings(
     }
     for (name, default) in settings::ignored().filter(|(name, _)| is_wanted(name)) {
         let value = if name == SETTING {
-            node_info.notified.to_string()
+            counts.notified.to_string()
         } else {
-            call.node.ignored_setting(name).unwrap_or_else(|| default.to_owned())
+            node.records.ignored_settings.get(name).map_or(default, String::as_str).to_owned()
         };
         found.push((name, value));
     }
@@ -235,9 +235,7 @@ fn check_changes(
     }
 
     let apply = move |node: &mut dyn NodeContext| {
-        for (name, value) in ignored {
-            node.set_ignored_setting(name, value);
-        }
+        node.records().ignored_settings.extend(ignored);
         if let Some(keys) = changed.tracked_keys {
             node.track(Note::Limit(keys));
         }
@@ -246,14 +244,16 @@ fn check_changes(
         }
 
         // Another client may have changed other settings since the check, and these have to stay.
-        node.edit_settings(&|latency, clients| {
-            let mut present = Changeable { latency: *latency, clients: *clients, ..changed };
-            for (name, value) in &effective {
-                change(name, value, &mut present).expect("the value was checked");
-            }
-            *latency = present.latency;
-            *clients = present.clients;
-        });
+        let clients = node.view().client_settings;
+        let latency = node.records().slow_log.settings;
+        let mut present = Changeable { latency, clients, ..changed };
+        for (name, value) in &effective {
+            change(name, value, &mut present).expect("the value was checked");
+        }
+        node.records().slow_log.set_settings(present.latency);
+        if present.clients != clients {
+            node.set_client_settings(present.clients);
+        }
     };
     Ok((changed, apply))
 }

@@ -5,17 +5,16 @@ use std::fmt::{self, Display, Write as _};
 use super::role::{Endpoint, MasterLink, Role};
 use super::sentinel::{named_master, other_sentinels};
 use crate::acl::Login;
-use crate::commands::context::node_context::{ClientCounts, NodeInfo};
+use crate::commands::context::node_context::NodeContext;
+use crate::commands::context::node_view::{NodeView, Records};
 use crate::commands::context::statistics::{CommandStatistics, PERCENTILES};
 use crate::commands::plan::{Continuation, Invocation, Plan, PlanResult, ShownToScript, Spec};
 use crate::commands::reply::shape::integer;
 use crate::commands::reply::writer::ReplyWriter;
 use crate::commands::state::{Port, REDIS_VERSION};
-use crate::request::directory::{Directory, Listed, host_and_port, long_id};
-use crate::request::guards::Guards;
+use crate::request::directory::{Listed, host_and_port, long_id};
 use crate::request::syntax::SYNTAX;
-use crate::request::warnings::Warning;
-use crate::request::{Answer, Availability, Command, DATABASES, Request, Status, Value};
+use crate::request::{Answer, Availability, Command, Counts, DATABASES, Request, Status, Value};
 use crate::types::{Args, commands};
 
 commands! {
@@ -33,16 +32,10 @@ const MAX_SECTIONS: usize = 64;
 
 /// Everything that INFO shows.
 struct InfoFacts<'a> {
-    node: &'a NodeInfo,
+    node: &'a dyn NodeContext,
+    view: NodeView<'a>,
+    counts: Counts,
     port: Port,
-    availability: Availability,
-    directory: &'a Directory,
-    counts: ClientCounts,
-    /// The figures about each command, if a section needs them.
-    commands: &'a [CommandStatistics],
-    errors: &'a [(String, u64)],
-    notices: &'a [Warning],
-    guards: &'a Guards,
     status: &'a Status,
     /// The answers to [`count_keys`].
     key_counts: &'a [Answer],
@@ -97,30 +90,13 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let port = call.state.port;
     let sections: Vec<Section> = offered_sections(call).iter().copied().filter(is_wanted).collect();
 
-    let node = call.node.node_info();
-    let availability = call.node.availability();
-    let directory = call.node.directory();
-    let lists_commands = sections.iter().any(|(title, _)| ABOUT_COMMANDS.contains(title));
-    let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
-    let counts = call.node.client_counts();
-    let errors = call.node.error_counts();
-    let notices = call.node.notices();
-    let guards = call.node.guards();
-
-    let write = move |status: &Status, key_counts: &[Answer], out: &mut ReplyWriter<'_>| {
-        let facts = InfoFacts {
-            node: &node,
-            notices: &notices,
-            guards: &guards,
-            port,
-            counts,
-            availability,
-            directory: &directory,
-            commands: &commands,
-            errors: &errors,
-            status,
-            key_counts,
-        };
+    let write = move |status: &Status,
+                      key_counts: &[Answer],
+                      node: &dyn NodeContext,
+                      out: &mut ReplyWriter<'_>| {
+        let view = node.view();
+        let counts = node.counts();
+        let facts = InfoFacts { node, view, counts, port, status, key_counts };
 
         let mut text = String::new();
         for (title, append_fields) in &sections {
@@ -136,7 +112,7 @@ fn offered_sections(call: &Invocation<'_>) -> &'static [Section] {
     if call.state.port != Port::Sentinel {
         return &SECTIONS;
     }
-    let users = call.node.users();
+    let users = call.node.view().users;
     let needs_login = !users.user_of(Login::ANONYMOUS).is_ok_and(|user| user.may_run(call.spec));
     if needs_login && call.node.is_sentinel_guest() { &GUEST_SECTIONS } else { &SENTINEL_SECTIONS }
 }
@@ -213,7 +189,8 @@ fn put_zeros(text: &mut String, names: &str) {
     }
 }
 
-fn server(InfoFacts { node, status, port, .. }: &InfoFacts<'_>, text: &mut String) {
+fn server(InfoFacts { view, status, port, .. }: &InfoFacts<'_>, text: &mut String) {
+    let uptime_s = view.uptime.as_secs();
     let fields: &[(_, &dyn Display)] = &[
         ("redis_version", &REDIS_VERSION),
         ("redis_mode", &port.mode()),
@@ -221,71 +198,73 @@ fn server(InfoFacts { node, status, port, .. }: &InfoFacts<'_>, text: &mut Strin
         ("raftcache_debug_build", &u8::from(crate::util::format::IS_DEBUG_BUILD)),
         ("os", &std::env::consts::OS),
         ("arch_bits", &usize::BITS),
-        ("process_id", &node.process_id),
+        ("process_id", &view.process_id),
         // Some tools check that the id has 40 digits, as in Redis.
-        ("run_id", &format_args!("{:032x}{:08x}", status.node, node.process_id)),
-        ("tcp_port", &node.port),
+        ("run_id", &format_args!("{:032x}{:08x}", status.node, view.process_id)),
+        ("tcp_port", &view.port),
         ("server_time_usec", &status.log_time_ms.saturating_mul(1000)),
-        ("uptime_in_seconds", &node.uptime_s),
-        ("uptime_in_days", &(node.uptime_s / 86_400)),
+        ("uptime_in_seconds", &uptime_s),
+        ("uptime_in_days", &(uptime_s / 86_400)),
         ("config_file", &""),
-        ("io_threads_active", &u8::from(node.io_threads > 1)),
+        ("io_threads_active", &u8::from(view.io_threads > 1)),
     ];
     put(text, fields);
 }
 
-fn clients(InfoFacts { node, counts, .. }: &InfoFacts<'_>, text: &mut String) {
+fn clients(InfoFacts { node, view, counts, .. }: &InfoFacts<'_>, text: &mut String) {
+    let watches = node.watch_counts();
     let fields: &[(_, &dyn Display)] = &[
-        ("connected_clients", &counts.clients),
-        ("maxclients", &node.clients_limit),
-        ("tracking_clients", &node.tracked.clients),
-        ("pubsub_clients", &node.subscribers.clients),
-        ("watching_clients", &counts.watching_clients),
-        ("total_watched_keys", &counts.watched_keys),
+        ("connected_clients", &view.connected_clients),
+        ("maxclients", &view.client_settings.max_clients),
+        ("tracking_clients", &counts.tracked.clients),
+        ("pubsub_clients", &counts.subscribers.clients),
+        ("watching_clients", &watches.clients),
+        ("total_watched_keys", &watches.keys),
         ("total_blocking_keys", &counts.blocking_keys),
-        ("blocked_clients", &counts.blocked_clients),
+        ("blocked_clients", &(counts.waiters + view.waiting_clients as u64)),
     ];
     put(text, fields);
 }
 
-fn memory(InfoFacts { node, status, .. }: &InfoFacts<'_>, text: &mut String) {
+fn memory(InfoFacts { node, view, counts, status, .. }: &InfoFacts<'_>, text: &mut String) {
+    let usage = node.usage();
     let used_bytes = status.memory_bytes;
-    let resident_bytes = node.usage.resident_bytes;
+    let resident_bytes = usage.resident_bytes;
     // Redis never reports 0, so dashboards divide by this figure.
     let shown_bytes = used_bytes.max(1);
     let sizes = [
         ("used_memory", shown_bytes),
         ("used_memory_rss", resident_bytes),
-        ("used_memory_peak", node.peak_memory_bytes.max(shown_bytes)),
-        ("total_system_memory", node.usage.system_bytes),
+        ("used_memory_peak", counts.peak_memory_bytes.max(shown_bytes)),
+        ("total_system_memory", usage.system_bytes),
         ("used_memory_lua", 0),
-        ("maxmemory", node.memory.bytes),
+        ("maxmemory", counts.memory.bytes),
     ];
     put_sizes(text, &sizes);
 
     // An empty data set takes no memory at all, so it has no ratio.
     let ratio = if used_bytes == 0 { 1.0 } else { resident_bytes as f64 / used_bytes as f64 };
     let fields: &[(_, &dyn Display)] = &[
-        ("maxmemory_policy", &node.memory.eviction.name()),
+        ("maxmemory_policy", &counts.memory.eviction.name()),
         ("used_memory_dataset", &used_bytes),
-        ("raft_weight", &node.weight_bytes),
-        ("raft_weight_limit", &node.weight_limit_bytes),
+        ("raft_weight", &counts.weight_bytes),
+        ("raft_weight_limit", &counts.weight_limit_bytes),
         ("mem_fragmentation_ratio", &format_args!("{ratio:.2}")),
         ("mem_fragmentation_bytes", &resident_bytes.saturating_sub(used_bytes)),
-        ("mem_clients_normal", &node.buffered_bytes),
-        ("number_of_cached_scripts", &node.scripts.scripts),
-        ("number_of_functions", &node.scripts.functions),
-        ("number_of_libraries", &node.scripts.libraries),
+        ("mem_clients_normal", &view.buffered_bytes),
+        ("number_of_cached_scripts", &counts.scripts.scripts),
+        ("number_of_functions", &counts.scripts.functions),
+        ("number_of_libraries", &counts.scripts.libraries),
     ];
     put(text, fields);
 }
 
 /// Every acknowledged write is on disk, so no change is unsaved. But no dump.rdb is written, so the time
 /// of the last save stays at the start, as in a Redis with `save ""`.
-fn persistence(InfoFacts { node, availability, status, .. }: &InfoFacts<'_>, text: &mut String) {
+fn persistence(InfoFacts { node, view, status, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
-        ("loading", &u8::from(*availability == Availability::Loading)),
-        ("rdb_last_save_time", &node.started_s),
+        ("loading", &u8::from(node.availability() == Availability::Loading)),
+        ("rdb_last_save_time", &view.started_s),
         ("rdb_last_bgsave_status", &"ok"),
         ("aof_enabled", &1),
         ("aof_last_bgrewrite_status", &"ok"),
@@ -298,43 +277,44 @@ fn persistence(InfoFacts { node, availability, status, .. }: &InfoFacts<'_>, tex
     put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
 }
 
-fn stats(InfoFacts { node, counts, errors, .. }: &InfoFacts<'_>, text: &mut String) {
+fn stats(InfoFacts { node, view, counts, .. }: &InfoFacts<'_>, text: &mut String) {
+    let Records { counts: clients, counts_at_reset, denials, .. } = view.records;
+    let since_reset =
+        |count: fn(&Counts) -> u64| count(counts).saturating_sub(count(counts_at_reset));
+    let errors = node.error_counts();
     let fields: &[(_, &dyn Display)] = &[
-        ("total_connections_received", &counts.connections),
-        ("total_commands_processed", &counts.requests),
-        ("instantaneous_ops_per_sec", &counts.requests_per_s),
-        ("total_net_input_bytes", &counts.received_bytes),
-        ("total_net_output_bytes", &counts.sent_bytes),
-        ("rejected_connections", &counts.refused_connections),
+        ("total_connections_received", &clients.connections),
+        ("total_commands_processed", &clients.requests),
+        ("instantaneous_ops_per_sec", &clients.requests_per_s),
+        ("total_net_input_bytes", &clients.received_bytes),
+        ("total_net_output_bytes", &clients.sent_bytes),
+        ("rejected_connections", &clients.refused_connections),
         ("total_error_replies", &errors.iter().map(|(_, count)| count).sum::<u64>()),
-        ("keyspace_hits", &counts.hits),
-        ("keyspace_misses", &counts.misses),
-        ("expired_keys", &node.expired),
-        ("expired_subkeys", &node.expired_members),
-        ("evicted_keys", &node.evicted),
-        ("evicted_clients", &counts.evicted_clients),
-        ("evicted_scripts", &node.evicted_scripts),
-        ("client_output_buffer_limit_disconnections", &counts.slow_readers),
-        ("tracking_total_keys", &node.tracked.keys),
-        ("tracking_total_items", &node.tracked.items),
-        ("tracking_total_prefixes", &node.tracked.prefixes),
-        ("pubsub_channels", &node.subscribers.channels),
-        ("pubsub_patterns", &node.subscribers.patterns),
-        ("pubsubshard_channels", &node.subscribers.shard_channels),
-        ("acl_access_denied_auth", &counts.denials.logins),
-        ("acl_access_denied_cmd", &counts.denials.commands),
-        ("acl_access_denied_key", &counts.denials.keys),
-        ("acl_access_denied_channel", &counts.denials.channels),
+        ("keyspace_hits", &since_reset(|counts| counts.hits)),
+        ("keyspace_misses", &since_reset(|counts| counts.misses)),
+        ("expired_keys", &since_reset(|counts| counts.expired)),
+        ("expired_subkeys", &since_reset(|counts| counts.expired_members)),
+        ("evicted_keys", &since_reset(|counts| counts.evicted)),
+        ("evicted_clients", &clients.evicted_clients),
+        ("evicted_scripts", &since_reset(|counts| counts.evicted_scripts)),
+        ("client_output_buffer_limit_disconnections", &clients.slow_readers),
+        ("tracking_total_keys", &counts.tracked.keys),
+        ("tracking_total_items", &counts.tracked.items),
+        ("tracking_total_prefixes", &counts.tracked.prefixes),
+        ("pubsub_channels", &counts.subscribers.channels),
+        ("pubsub_patterns", &counts.subscribers.patterns),
+        ("pubsubshard_channels", &counts.subscribers.shard_channels),
+        ("acl_access_denied_auth", &denials.counts.logins),
+        ("acl_access_denied_cmd", &denials.counts.commands),
+        ("acl_access_denied_key", &denials.counts.keys),
+        ("acl_access_denied_channel", &denials.counts.channels),
     ];
     put(text, fields);
     put_zeros(text, "total_forks latest_fork_usec");
 }
 
-fn replication(
-    facts @ InfoFacts { directory, port, status, .. }: &InfoFacts<'_>,
-    text: &mut String,
-) {
-    match &Role::of(directory, *port) {
+fn replication(facts @ InfoFacts { view, port, status, .. }: &InfoFacts<'_>, text: &mut String) {
+    match &Role::of(view.directory, *port) {
         Role::Master(replicas) => put_master(replicas, text),
         Role::Replica(master) => put_replica(master, facts, text),
     }
@@ -354,7 +334,8 @@ fn put_master(replicas: &[(Endpoint<'_>, &Listed)], text: &mut String) {
 }
 
 fn put_replica(master: &Endpoint<'_>, facts: &InfoFacts<'_>, text: &mut String) {
-    let InfoFacts { status, directory, port, .. } = facts;
+    let InfoFacts { status, port, .. } = facts;
+    let directory = facts.view.directory;
     let link = MasterLink::of(directory, status);
     let fields: &[(_, &dyn Display)] = &[
         ("role", &"slave"),
@@ -375,8 +356,9 @@ fn put_replica(master: &Endpoint<'_>, facts: &InfoFacts<'_>, text: &mut String) 
     put(text, fields);
 }
 
-fn sentinel(InfoFacts { directory, availability, port, .. }: &InfoFacts<'_>, text: &mut String) {
-    let master = named_master(directory, *availability);
+fn sentinel(InfoFacts { node, view, port, .. }: &InfoFacts<'_>, text: &mut String) {
+    let directory = view.directory;
+    let master = named_master(directory, node.availability());
     put(text, &[("sentinel_masters", &u8::from(master.is_some()))]);
     put_zeros(text, "sentinel_tilt sentinel_running_scripts sentinel_scripts_queue_length");
 
@@ -393,14 +375,15 @@ fn sentinel(InfoFacts { directory, availability, port, .. }: &InfoFacts<'_>, tex
 }
 
 fn cpu(InfoFacts { node, .. }: &InfoFacts<'_>, text: &mut String) {
-    let system = format!("{:.6}", node.usage.system_time.as_secs_f64());
-    let user = format!("{:.6}", node.usage.user_time.as_secs_f64());
+    let usage = node.usage();
+    let system = format!("{:.6}", usage.system_time.as_secs_f64());
+    let user = format!("{:.6}", usage.user_time.as_secs_f64());
     put(text, &[("used_cpu_sys", &system), ("used_cpu_user", &user)]);
 }
 
 fn command_stats(facts: &InfoFacts<'_>, text: &mut String) {
-    for CommandStatistics { name, calls, time, rejected_calls, failed_calls, .. } in facts.commands
-    {
+    for command in &facts.node.command_statistics() {
+        let CommandStatistics { name, calls, time, rejected_calls, failed_calls, .. } = command;
         let micros = time.as_micros();
         let per_call = if *calls == 0 { 0.0 } else { time.as_secs_f64() * 1e6 / *calls as f64 };
         let _ = write!(
@@ -412,13 +395,13 @@ fn command_stats(facts: &InfoFacts<'_>, text: &mut String) {
 }
 
 fn error_stats(facts: &InfoFacts<'_>, text: &mut String) {
-    for (code, count) in facts.errors {
+    for (code, count) in facts.node.error_counts() {
         let _ = write!(text, "errorstat_{code}:count={count}\r\n");
     }
 }
 
 fn latency_stats(facts: &InfoFacts<'_>, text: &mut String) {
-    for command in facts.commands {
+    for command in facts.node.command_statistics() {
         let Some(times) = command.percentiles else { continue };
         let fields = PERCENTILES.iter().zip(times);
         let fields =
@@ -432,10 +415,7 @@ fn cluster(facts: &InfoFacts<'_>, text: &mut String) {
     put(text, &[("cluster_enabled", &u8::from(facts.port == Port::Cluster))]);
 }
 
-fn raftcache(
-    InfoFacts { status, node, directory, notices, guards, .. }: &InfoFacts<'_>,
-    text: &mut String,
-) {
+fn raftcache(InfoFacts { view, counts, status, .. }: &InfoFacts<'_>, text: &mut String) {
     let fields: &[(_, &dyn Display)] = &[
         ("raft_node", &status.name),
         ("raft_role", &status.role.name()),
@@ -444,16 +424,16 @@ fn raftcache(
         ("raft_commit", &status.commit),
         ("raft_applied", &status.applied),
         ("raft_members", &status.members.len()),
-        ("raft_member_state", &directory.state_of(status.node).name()),
-        ("raft_history_since", &(node.history_since_ms / 1000)),
-        ("raft_disk_used", &node.disk_used_bytes),
+        ("raft_member_state", &view.directory.state_of(status.node).name()),
+        ("raft_history_since", &(counts.history_since_ms / 1000)),
+        ("raft_disk_used", &counts.disk_used_bytes),
     ];
     put(text, fields);
-    if let Some(free_bytes) = node.disk_free_bytes {
+    if let Some(free_bytes) = counts.disk_free_bytes {
         put(text, &[("raft_disk_free", &free_bytes)]);
     }
-    guards.write_info(text);
-    for (number, notice) in notices.iter().enumerate() {
+    view.records.guards.write_info(text);
+    for (number, notice) in view.records.notices.iter().enumerate() {
         let _ =
             write!(text, "raft_notice{number}:{}\r\n", notice.text().replace(['\r', '\n'], " "));
     }
@@ -465,7 +445,7 @@ fn keyspace(facts: &InfoFacts<'_>, text: &mut String) {
         let keys = integer(keys);
         let expiring = integer(expiring);
         if keys > 0 {
-            let hashes = facts.node.expiring_collections[db];
+            let hashes = facts.counts.expiring_collections[db];
             let _ = write!(
                 text,
                 "db{db}:keys={keys},expires={expiring},avg_ttl=0,subexpiry={hashes}\r\n"

@@ -72,12 +72,14 @@ impl MasterLink {
 /// The function that writes the reply to ROLE at a port.
 pub fn writer_for(port: Port) -> WriteStatus {
     match port {
-        Port::Usual => |status, node, out| write(&node.directory(), Port::Usual, status, out),
-        Port::Cluster => |status, node, out| write(&node.directory(), Port::Cluster, status, out),
+        Port::Usual => |status, node, out| write(node.view().directory, Port::Usual, status, out),
+        Port::Cluster => {
+            |status, node, out| write(node.view().directory, Port::Cluster, status, out)
+        }
         Port::Sentinel => |_, node, out| {
             out.array(2);
             out.bulk("sentinel");
-            out.list(&[&node.directory().name]);
+            out.list(&[&node.view().directory.name]);
         },
     }
 }

@@ -126,12 +126,12 @@ pub fn dismiss_if_cut_off(state: &mut ClientState, reply: &Reply, node: &dyn Nod
     let is_down = matches!(reply, Reply::Error(ErrorKind::NoLeader | ErrorKind::NotServing, _));
     let follows_master = state.port == Port::Usual && !state.settings.is_readonly;
     if is_down && follows_master && state.dialect != Dialect::Tokens {
-        state.is_closing |= node.directory().dismisses_clients;
+        state.is_closing |= node.view().directory.dismisses_clients;
     }
 }
 
 fn check_name(call: &Invocation<'_>) -> Result<(), CommandError> {
-    let name = &call.node.directory().name;
+    let name = &call.node.view().directory.name;
     if call.len() == 2 || &call[2] == name.as_bytes() {
         return Ok(());
     }
@@ -237,7 +237,8 @@ struct SentinelView {
 impl SentinelView {
     fn of(call: &Invocation<'_>) -> Self {
         let availability = call.node.availability();
-        Self { directory: call.node.directory(), availability, port: call.state.port }
+        let directory = Arc::clone(call.node.view().directory);
+        Self { directory, availability, port: call.state.port }
     }
 
     fn named(&self) -> Option<&Listed> {

@@ -30,7 +30,7 @@ commands! {
     /// Returns the time of the node's start, because it writes no dump.rdb.
     "LASTSAVE"
     "lastsave" 1 [LOCAL NO_SCRIPT] [Admin Fast] => |call| {
-        let started_s = call.node.node_settings().started_s;
+        let started_s = call.node.view().started_s;
         call.reply(|out| out.integer(started_s.cast_signed()))
     };
     /// Returns the address of the leader for clients.
@@ -52,7 +52,7 @@ commands! {
     /// Makes the node return its unused memory to the system, beginning within a second.
     "MEMORY PURGE"
     "memory|purge" 2 [LOCAL NO_SCRIPT] [] => |call| {
-        call.node.purge_memory();
+        call.node.records().is_purge_due = true;
         call.ok()
     };
     /// Returns figures about the memory.
@@ -120,20 +120,19 @@ fn write_memory_report(status: &Status, node: &dyn NodeContext, out: &mut ReplyW
         "The data set takes {} of at most {} bytes. The process occupies {} bytes.\n",
         status.memory_bytes,
         status.memory_limit_bytes,
-        node.node_info().usage.resident_bytes
+        node.usage().resident_bytes
     ));
 }
 
 fn write_memory_stats(status: &Status, node: &dyn NodeContext, out: &mut ReplyWriter<'_>) {
-    let node_info = node.node_info();
     let figures = [
-        ("peak.allocated", node_info.peak_memory_bytes),
+        ("peak.allocated", node.counts().peak_memory_bytes),
         ("total.allocated", status.memory_bytes),
-        ("clients.normal", node_info.buffered_bytes),
+        ("clients.normal", node.view().buffered_bytes as u64),
         ("keys.count", status.keys),
         ("keys.bytes-per-key", status.memory_bytes.checked_div(status.keys).unwrap_or(0)),
         ("dataset.bytes", status.memory_bytes),
-        ("fragmentation.bytes", node_info.usage.resident_bytes.saturating_sub(status.memory_bytes)),
+        ("fragmentation.bytes", node.usage().resident_bytes.saturating_sub(status.memory_bytes)),
     ];
     out.map(figures.len());
     for (name, figure) in figures {

@@ -56,8 +56,9 @@ commands! {
     /// Deletes the recorded times.
     "LATENCY RESET [event ...]"
     "latency|reset" -2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => |call| {
-        let events = &mut call.node.slow_log().events;
-        let is_named = |event| call.len() == 2 || (2..call.len()).any(|i| call.is(i, event));
+        let args = call.args;
+        let events = &mut call.node.records().slow_log.events;
+        let is_named = |event| args.len() == 2 || (2..args.len()).any(|i| args.is(i, event));
         let before = events.len();
         events.retain(|event, _| !is_named(event));
         let forgotten = before - events.len();
@@ -76,13 +77,13 @@ commands! {
     /// Counts the recorded slow requests.
     "SLOWLOG LEN"
     "slowlog|len" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => |call| {
-        let count = call.node.slow_log().requests.len();
+        let count = call.node.view().records.slow_log.requests.len();
         call.reply(|out| out.integer(count as i64))
     };
     /// Deletes the recorded slow requests.
     "SLOWLOG RESET"
     "slowlog|reset" 2 [LOCAL AT_EXEC NO_SCRIPT] [Admin] => |call| {
-        call.node.slow_log().requests.clear();
+        call.node.records().slow_log.requests.clear();
         call.ok()
     };
 }
@@ -116,7 +117,7 @@ fn slowlog_get(call: &mut Invocation<'_>) -> PlanResult {
         _ => return Err(call.bad_options()),
     };
 
-    let requests = &call.node.slow_log().requests;
+    let requests = &call.node.view().records.slow_log.requests;
     call.reply(|out| {
         out.array(requests.len().min(shown));
         for request in requests.iter().take(shown) {
@@ -138,7 +139,7 @@ fn slowlog_get(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn latency_latest(call: &mut Invocation<'_>) -> PlanResult {
-    let events = &call.node.slow_log().events;
+    let events = &call.node.view().records.slow_log.events;
     call.reply(|out| {
         out.array(events.len());
         for (event, LatencyEvent { samples, longest_ms }) in events {
@@ -153,7 +154,7 @@ fn latency_latest(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn latency_history(call: &mut Invocation<'_>) -> PlanResult {
-    let events = &call.node.slow_log().events;
+    let events = &call.node.view().records.slow_log.events;
     let of_event = events.iter().filter(|(event, _)| call.is(2, event));
     let samples: Vec<_> = of_event.flat_map(|(_, event)| &event.samples).collect();
     call.reply(|out| {
@@ -195,7 +196,7 @@ fn latency_histogram(call: &mut Invocation<'_>) -> PlanResult {
 }
 
 fn latency_doctor(call: &mut Invocation<'_>) -> PlanResult {
-    let slow_log = call.node.slow_log();
+    let slow_log = &call.node.view().records.slow_log;
     let threshold = slow_log.settings.latency_threshold;
     let mut text = match (threshold.is_zero(), slow_log.events.is_empty()) {
         (true, _) => "Latency monitoring is off. CONFIG SET latency-monitor-threshold \

@@ -1,6 +1,6 @@
 //! Runs [calls](crate::request::call) on the store, or hands them to a worker thread.
 //!
-//! A call that would hold up the ordering thread becomes a [`Job`], which owns what its keys hold.
+//! A call that would hold up the event loop becomes a [`Job`], which owns what its keys hold.
 //! A query takes clones, all at one moment, so it delays only its own connection. An entry counts
 //! as applied in part until its job is back.
 //!

@@ -238,7 +238,7 @@ fn a_query_leaves_bitmaps_beyond_its_rows_to_a_job() {
     assert_eq!(job.into_reply(), expected);
 }
 
-/// A node with I/O threads asks after each turn, so a large FUNCTION LOAD would crash it.
+/// INFO asks between any two turns, so a large FUNCTION LOAD would crash the node.
 #[test]
 fn script_sources_can_be_asked_for_while_a_job_has_them() {
     let source = "x".repeat(2000);

@@ -169,3 +169,16 @@ fn copy(fsm: &mut Fsm) -> Fsm {
     let pieces = rest_of_snapshot(fsm, 7);
     restore(&head, pieces, fsm.limits.clone()).expect("the running totals are right")
 }
+
+impl Fsm {
+    /// Creates a state machine without entries, whose map has a second shard.
+    pub(crate) fn one_of_two_shards() -> Self {
+        use crate::types::slots::{Map, Shard, ShardState};
+
+        let shards = [1, 2].map(|id| Shard { id, ..Shard::default() });
+        let map = Map { shards: shards.into(), ..Map::default() };
+        let mut fsm = Self::new(Limits::default());
+        fsm.store.shard_state = Some(ShardState { id: 1, map, ..ShardState::default() }.into());
+        fsm
+    }
+}

@@ -86,7 +86,8 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
     } else if scheme.eq_ignore_ascii_case("Bearer") {
         // A token is `user:password`, or only the password of `default`. That may contain a colon
         // too, so the token is split only if it begins with the name of a user.
-        let named = split_at_colon(token).filter(|(user, _)| node.users().find(user).is_some());
+        let named =
+            split_at_colon(token).filter(|(user, _)| node.view().users.find(user).is_some());
         // The token may also name a user whose creation this node hasn't applied yet.
         if named.is_none() && token.contains(&b':') {
             ready!(node.catch_up());
@@ -96,7 +97,7 @@ pub(super) fn log_in(head: &Head, node: &mut dyn NodeContext) -> Verdict {
         None
     };
 
-    let has_password = !node.users().default_user().needs_no_password;
+    let has_password = !node.view().users.default_user().needs_no_password;
     let scope = if has_password && has_form(head) { LoginScope::Form } else { LoginScope::Request };
     match credentials {
         Some((b"", password)) => node.log_in(DEFAULT_USER.as_bytes(), password, scope),

@@ -111,7 +111,7 @@ impl ReplyFormat {
             // `/ready?reached` is `/ready` with this further condition.
             (Self::Reached, Reply::Answers(_))
                 if node_context.availability() == Availability::Serving
-                    && !node_context.node_info().was_reached =>
+                    && !node_context.counts().was_reached =>
             {
                 Response::unavailable(
                     "a running voter and this node haven't reached each other yet",
@@ -223,17 +223,17 @@ impl Response {
 
 /// The response to `/status`.
 fn status_response(status: &Status, node_context: &mut dyn NodeContext) -> Response {
-    let node = node_context.node_info();
+    let counts = node_context.counts();
+    let view = node_context.view();
     let security = node_context.security();
     let health = node_context.health();
-    let directory = node_context.directory();
-    let mut body = json::status(status, node.format, &security, &health, &directory);
+    let mut body = json::status(status, counts.format, &security, &health, view.directory);
 
     let mut warnings = warnings::of_node(status);
-    warnings.extend(node_context.notices());
+    warnings.extend_from_slice(&view.records.notices);
     body["warning_details"] = warnings.iter().map(Warning::to_json).collect();
-    if node.history_since_ms > 0 {
-        body["history_since_ms"] = node.history_since_ms.into();
+    if counts.history_since_ms > 0 {
+        body["history_since_ms"] = counts.history_since_ms.into();
     }
     Response::json(200, &body)
 }

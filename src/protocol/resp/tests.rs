@@ -4,12 +4,11 @@
 mod other_codec;
 
 use bytes::BytesMut;
-use parking_lot::{Mutex, MutexGuard};
 
 use super::*;
 use crate::commands::reply::shape::ReplyShape;
 use crate::commands::reply::writer::value_of;
-use crate::protocol::slow_log::SlowLog;
+use crate::protocol::node_view::{NodeView, Records};
 use crate::request::{
     Answer, Batch, Command, Condition, Consistency, ErrorKind, Expiry, Guard, Item, Key, MAX_PARTS,
     Test, Ttl,
@@ -913,10 +912,14 @@ fn room_for_many_keys_is_reserved_once_and_only_after_many_have_arrived() {
 
 #[test]
 fn a_client_without_a_login_gets_no_room_for_many_keys() {
-    struct Stranger(Mutex<SlowLog>);
+    struct Stranger;
     impl NodeContext for Stranger {
-        fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
-            self.0.lock()
+        fn view(&self) -> NodeView<'_> {
+            NodeView::default()
+        }
+
+        fn records(&mut self) -> &mut Records {
+            unreachable!("no command runs")
         }
 
         fn has_login(&self) -> bool {
@@ -929,6 +932,6 @@ fn a_client_without_a_login_gets_no_room_for_many_keys() {
     let mut input = BytesMut::from(&b"*2000000\r\n$3\r\nDEL\r\n"[..]);
     input.extend_from_slice(&key.repeat(10_000));
     let capacity = input.capacity();
-    assert!(codec.decode_with(&mut input, &mut Stranger(Mutex::default())).unwrap().is_none());
+    assert!(codec.decode_with(&mut input, &mut Stranger).unwrap().is_none());
     assert_eq!((input.capacity(), codec.buffered_bytes()), (capacity, 0));
 }

@@ -178,7 +178,7 @@ impl Config {
         }
     }
 
-    /// The most rows that a query may take on the ordering thread, as an entry may.
+    /// The most rows that a query may take in the event loop, as an entry may.
     pub fn short_rows(&self) -> usize {
         self.applied_bytes_per_turn / crate::fsm::execution::call::ROW_COST_BYTES
     }

@@ -11,7 +11,6 @@ use super::auth::key_holders::KeyHolders;
 use super::capacity::copy_on_write::BudgetUsage;
 use super::capacity::state::Capacity;
 use super::config::Config;
-use super::counts::Counts;
 use super::effects::{GroupOutput, RequestOutcome};
 use super::outputs::Outputs;
 use super::requests::proposals::Proposals;
@@ -22,7 +21,7 @@ use super::time::log_clock::{ClockReading, LogClock, Now};
 use crate::acl::Users;
 use crate::fsm::{Action, Fsm, Origin, Proposal, to_log_ms};
 use crate::raft::{EntryId, NodeId, ProposeError, Raft, Time};
-use crate::request::{ErrorKind, Reply};
+use crate::request::{Counts, ErrorKind, Reply};
 use crate::types::CommandFacts;
 use crate::util::format::{Format, Program};
 
@@ -85,6 +84,15 @@ impl Core {
             raft,
             fsm,
         }
+    }
+
+    /// Follows the size of the data set in the counts.
+    pub fn count_size(&mut self) {
+        let Self { counts, fsm, .. } = self;
+        counts.peak_memory_bytes = counts.peak_memory_bytes.max(fsm.memory_bytes());
+        counts.weight_bytes = fsm.size().weight_bytes;
+        let limit_bytes = fsm.memory_settings().map(|settings| settings.weight_limit_bytes());
+        counts.weight_limit_bytes = limit_bytes.filter(|&bytes| bytes != u64::MAX).unwrap_or(0);
     }
 
     /// The current log time, by this node's estimate. It is never before the last applied stamp.

@@ -110,7 +110,7 @@ pub enum Input {
     DialRefused(NodeId),
     /// At least [`ARRIVAL_BYTES`] more have arrived on this node's present connection for entries.
     BytesArrived(NodeId),
-    /// The front ends have measured the budget for buffers.
+    /// The front end has measured the budget for buffers.
     Buffers(ClientBuffers),
     /// A front end holds the memory of the [`Claim`] for this request, until that claim ends.
     Granted(Ticket),

@@ -85,7 +85,7 @@ impl Group {
         let snapshots = Snapshots::new(newest, &fsm);
         let memory = Memory::new(&config);
         let mut core = Core::new(config, raft, fsm);
-        core.counts.note_size(&core.fsm);
+        core.count_size();
         core.capacity.follow(&core.fsm, core.applied.index);
 
         Self {
@@ -416,7 +416,7 @@ impl Group {
     /// Follows what applying may have changed: the data's size, the lag and the cluster's settings.
     fn adapt_to_applied_state(&mut self, now: Time) {
         let core = &mut self.core;
-        core.counts.note_size(&core.fsm);
+        core.count_size();
         core.capacity.follow(&core.fsm, core.applied.index);
         self.snapshots.outgrown.stop_replica_if_too_small(core);
         self.lag.measure_and_react(core, now);

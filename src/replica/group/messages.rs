@@ -53,7 +53,7 @@ pub enum PeerMessage {
     Clients(Arc<ClientList>),
     /// A command for the receiver's clients, with the number that its answers repeat.
     ClientCommand(u64, Box<ClientCommand>),
-    /// The answer of one of the sender's front ends to such a command.
+    /// The sender's answer to such a command.
     ClientAnswer(ClientAnswer),
     /// What the sender knows as a sentinel, twice a second.
     Sentinel(SentinelReport),

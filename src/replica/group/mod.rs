@@ -15,7 +15,7 @@
 //!
 //! | place | content |
 //! |---|---|
-//! | `group`, `status`, `counts` | the steps of a turn, which pass each input to its part; what operators are told |
+//! | `group`, `status` | the steps of a turn, which pass each input to its part; what operators are told |
 //! | `queries`, `local_files` | what the router and the server ask; when the small files for the next start are written |
 //! | `admission/` | whether a request can proceed, and whether a write may enter the log |
 //! | `speculation/` | scripts and dry runs, which run before they have an entry |
@@ -40,7 +40,6 @@ mod auth;
 pub mod capacity;
 pub(crate) mod config;
 mod core;
-mod counts;
 mod effects;
 #[expect(clippy::module_inception, reason = "the group itself is what the module is named for")]
 mod group;
@@ -67,7 +66,6 @@ pub use auth::key_file_update::KeyFileUpdate;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
 pub use config::{Config, Requirepass};
-pub use counts::Counts;
 pub use effects::{
     ARRIVAL_BYTES, AskedCommand, CanWait, DiskUsage, Effects, Input, RunEvent, WaitedRead,
 };
@@ -84,7 +82,6 @@ pub use messages::{
 };
 pub use pushes::SharedPush;
 pub use requests::account::{Claim, ClientBuffers};
-pub use requests::long_calls::READ_REPLY_BYTES_PER_TURN;
 pub use requests::long_calls::Work;
 pub use requests::read_permit::ReadPermit;
 pub(crate) use requests::ticket::RequestSource;

@@ -6,7 +6,6 @@ use super::auth::key_rotation;
 use super::capacity::settings::explain_too_small;
 use super::capacity::{headroom, volumes};
 use super::config::Config;
-use super::counts::Counts;
 use super::effects::Effects;
 use super::group::Group;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
@@ -28,7 +27,7 @@ use crate::request::call::pubsub;
 use crate::request::notification::Classes;
 use crate::request::warnings::{self, Warning};
 use crate::request::{
-    Answer, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
+    Answer, Counts, EvictionPolicy, Key, MemberInfo, MemoryLimit, Reply, RoleName, Status, Version,
 };
 use crate::types::hidden::import::Mode;
 use crate::util::format::Format;
@@ -101,7 +100,7 @@ impl Group {
         self.core.users()
     }
 
-    /// The users against which the front ends authorise clients. They may have a password that only
+    /// The users against which the front end authorises clients. They may have a password that only
     /// this node admits.
     pub fn users_for_clients(&self) -> &Arc<Users> {
         self.passwords.own.local_users().unwrap_or(self.users())
@@ -254,7 +253,8 @@ impl Group {
             format: self.core.fsm.format(),
             election_timeout: self.core.raft.election_timeout(),
             shards: self.core.fsm.shard_state().map_or(0, |own| own.map.shards.len()),
-            is_sharded: self.core.fsm.is_sharded(),
+            memory: self.memory_limit(),
+            scripts: self.core.fsm.script_sources().counts(),
             notifies_all_shards: self.core.fsm.notifies_all_shards(),
             noted_backup_ms: self.core.fsm.last_backup_ms(),
             forwarded,

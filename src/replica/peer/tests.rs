@@ -256,7 +256,7 @@ fn commands_about_clients_and_their_answers_have_the_bytes_of_the_diagram() {
         ..KillFilter::default()
     };
     let command = |command| PeerMessage::ClientCommand(7, Box::new(command));
-    let answer = ClientAnswer { number: 7, front_ends: 2, count: 3, is_found: true };
+    let answer = ClientAnswer { number: 7, parts: 2, count: 3, is_found: true };
     let [two, three, seven] = [2, 3, 7].map(u64::to_le_bytes);
 
     let kill: &[&[u8]] = &[&[0, 1], &two, &[0, 0, 1, 1, 0, 0, 0, b'a'], &three, &[0, 1]];

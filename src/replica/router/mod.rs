@@ -128,5 +128,4 @@ mod turn;
 pub(crate) use health::problems::{STALLED_AFTER, stalled};
 pub use invariants::Invariants;
 pub(crate) use requests::hold::Hold;
-pub(crate) use requests::prefetch::key_of_read;
 pub use router::Router;

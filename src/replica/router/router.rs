@@ -20,14 +20,12 @@ use crate::acl::AuthContext;
 use crate::raft::{ReadId, Time};
 use crate::replica::group::requests::listings::is_listing;
 use crate::replica::group::requests::pending::{linearizable_reads_of, reads_of};
-use crate::replica::group::{
-    Counts, DefragCursor, Group, Input, Now, PeerMessage, ReadPermit, WaitedRead,
-};
+use crate::replica::group::{DefragCursor, Group, Input, Now, PeerMessage, ReadPermit, WaitedRead};
 use crate::replica::shards::{self, Shards};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::SLOTS;
-use crate::request::{Availability, Batch, Health, Problem, Reply, Request, Status};
+use crate::request::{Availability, Batch, Counts, Health, Problem, Reply, Request, Status};
 
 /// A node without its disk, its sockets and its clocks. See the [module](super).
 pub struct Router {
@@ -145,8 +143,8 @@ impl Router {
     }
 
     /// The members, as all lists for clients show them.
-    pub fn directory(&self) -> Arc<Directory> {
-        Arc::clone(&self.sentinel.directory)
+    pub fn directory(&self) -> &Arc<Directory> {
+        &self.sentinel.directory
     }
 
     /// Takes the results of the server's checks of links, names, the certificate and an idle disk.

@@ -11,9 +11,9 @@ use crate::request::client_command::{ClientAnswer, Tally};
 pub struct ClientAnswers {
     /// The answers to each command, by the connection id of its task.
     pub awaited: BTreeMap<u64, Awaited>,
-    /// The commands for other members, and for this node's front ends, until the end of the turn.
+    /// The commands for other members, and for this node's front end, until the end of the turn.
     pub messages: Vec<(NodeId, PeerMessage)>,
-    pub for_front_ends: Vec<AskedCommand>,
+    pub for_front_end: Vec<AskedCommand>,
 }
 
 /// The answers to one command.
@@ -27,7 +27,7 @@ pub struct Awaited {
 
 #[derive(Debug, Default)]
 struct Missing {
-    /// The number of its front ends that have answered.
+    /// The number of its answers so far.
     answers: u32,
     /// Whether messages to it were lost, so that waiting is probably useless.
     is_unreachable: bool,
@@ -40,15 +40,15 @@ impl Awaited {
         Self { number, missing, tally: Tally::default() }
     }
 
-    /// Counts the answer of a front end, if it belongs to this command.
+    /// Counts an answer, if it belongs to this command.
     pub fn add(&mut self, from: NodeId, answer: ClientAnswer) {
-        let ClientAnswer { number, front_ends, count, is_found } = answer;
+        let ClientAnswer { number, parts, count, is_found } = answer;
         let Some(missing) = self.missing.get_mut(&from).filter(|_| number == self.number) else {
             return;
         };
         self.tally.add(Tally { count, is_found, silent: Vec::new() });
         missing.answers += 1;
-        if missing.answers >= front_ends {
+        if missing.answers >= parts {
             self.missing.remove(&from);
         }
     }
@@ -78,10 +78,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_has_answered_once_all_its_front_ends_have_answered_this_command() {
+    fn a_member_has_answered_once_all_parts_of_its_answer_have_arrived() {
         let names = BTreeMap::from([1, 2].map(|id| (NodeId(id), format!("node{id}"))));
         let mut awaited = Awaited::new(7, names.keys().copied());
-        let answer = ClientAnswer { number: 7, front_ends: 2, count: 1, is_found: false };
+        let answer = ClientAnswer { number: 7, parts: 2, count: 1, is_found: false };
 
         awaited.note_unreachable(NodeId(2));
         awaited.add(NodeId(1), answer);

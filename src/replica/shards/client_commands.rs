@@ -22,7 +22,7 @@ use crate::request::shards::{Order, ShardId, result_of};
 
 /// Sends a command of this node's client to all other nodes.
 pub async fn send_to_all(cx: &TaskContext, command: ClientCommand) -> Tally {
-    // A pause goes to this node's front ends once more, so that they wait for their earlier writes.
+    // A pause goes to this node's front end once more, so that it waits for its earlier writes.
     // The end of a pause has to follow it there.
     let includes_own = matches!(command, ClientCommand::Pause { .. } | ClientCommand::Unpause);
     let mut parts: Vec<Task<Tally>> =
@@ -64,7 +64,7 @@ async fn send_to_members(cx: TaskContext, command: ClientCommand, includes_own: 
         for &node in names.keys() {
             let command = command.clone();
             if node == own {
-                answers.for_front_ends.push(AskedCommand { asker: own, number, command });
+                answers.for_front_end.push(AskedCommand { asker: own, number, command });
             } else {
                 answers.messages.push((node, PeerMessage::ClientCommand(number, command.into())));
             }

@@ -24,7 +24,7 @@ pub struct ClientLists {
     held: BTreeMap<NodeId, Held>,
     /// The other shards whose last answer to a probe has named a list.
     pub offered_by: BTreeSet<ShardId>,
-    /// The fetched lists that the front ends don't have yet.
+    /// The fetched lists that the front end doesn't have yet.
     pub fetched: Vec<(NodeId, Arc<ClientList>)>,
 }
 

@@ -1,6 +1,6 @@
 //! Accounts for the requests of all clients, from their arrival until their replies.
 //!
-//! The front ends bound the memory of these requests. Those for other shards also have to fit into
+//! The front end bounds the memory of these requests. Those for other shards also have to fit into
 //! a [`Share`], because the other end of a tunnel can't stop reading it.
 
 use super::net::Net;

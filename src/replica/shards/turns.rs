@@ -18,14 +18,14 @@ use crate::raft::{Index, NodeId};
 use crate::replica::group::requests::fence::PipelineStart;
 use crate::replica::group::requests::pending::PendingRequest;
 use crate::replica::group::{
-    Counts, Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
+    Effects, Group, Input, Now, RequestSource, SharedPush, Ticket, TunnelEnd,
 };
 use crate::request::client_command::{ClientAnswer, ClientCommand};
 use crate::request::client_list::ClientList;
 use crate::request::directory::Directory;
 use crate::request::shards::{Order, Place, ShardId, Slots};
 use crate::request::warnings::Warning;
-use crate::request::{Availability, Batch, Request};
+use crate::request::{Availability, Batch, Counts, Request};
 
 /// What the router has to do at the beginning of a turn.
 #[derive(Debug, Default)]
@@ -54,7 +54,7 @@ pub struct Shards {
     pub(super) ledger: Ledger,
     /// The other shards whose keyspace notifications the subscribers of this node get.
     notifiers: BTreeSet<ShardId>,
-    /// The messages for the front ends, and the inputs for the router.
+    /// The messages for the front end, and the inputs for the router.
     pushes: Vec<SharedPush>,
     inputs: Vec<Input>,
 }
@@ -173,7 +173,7 @@ impl Shards {
     /// Copies what tasks and routes need to know about the group.
     ///
     /// If this shard's state has changed, it also wakes the connections that wait for a change, and
-    /// tells the front ends of cluster clients which slots the shard has lost.
+    /// tells cluster clients which slots the shard has lost.
     fn observe(&mut self, group: &Group) {
         let fsm = group.fsm();
         let net = &mut *self.net.borrow_mut();
@@ -543,7 +543,7 @@ impl Shards {
         effects.replies.append(&mut self.ledger.replies);
         effects.closed.append(&mut net.traffic.closed);
         effects.client_lists.append(&mut net.client_lists.fetched);
-        effects.client_commands.append(&mut net.client_answers.for_front_ends);
+        effects.client_commands.append(&mut net.client_answers.for_front_end);
         effects.messages.append(&mut net.client_answers.messages);
         effects.tunnels = std::mem::take(&mut net.traffic.events);
 

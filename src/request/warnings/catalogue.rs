@@ -336,12 +336,6 @@ catalogue! {
         "notify-keyspace-events has the letters"
         " {letters}, whose events are never sent: subscribe to the events of whole keys instead"
         => "Remove these letters with CONFIG SET, and subscribe to the events of whole keys.";
-    IoThreadsReorder = io_threads_reorder(count), Notice:
-        "a client blocks or subscribes"
-        ", but {count} I/O threads keep no order between connections, so Celery can hang, and a job \
-         can be lost: set --io-threads 1, or see reference/configuration.md#threads"
-        => "Start the node with --io-threads 1, unless your clients can do without that order. The \
-            notice ends at a restart.";
 
     // Shards
     ShardNotAdded = shard_not_added(), Warning:

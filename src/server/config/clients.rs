@@ -10,6 +10,10 @@ use crate::request::directory::{DEFAULT_NAME, host_and_port};
 use crate::server::frontend::ClientLimits;
 use crate::util::address;
 
+/// The variable by which a test makes the I/O threads serve even a single socket. Only a build with
+/// debug assertions reads it.
+const POOL_ALWAYS: &str = "RAFTCACHE_POOL_ALWAYS";
+
 /// The flags for the connections of clients.
 #[derive(Debug, Clone, Args)]
 pub struct ClientFlags {
@@ -44,10 +48,9 @@ pub struct ClientFlags {
 
     /// Number of threads that serve connections.
     ///
-    /// They read requests and write replies. With 1, the default, the thread that orders requests does
-    /// that too. More threads take that work off the ordering thread, if there are free cores. But
-    /// they give up the order between connections: a read may pass an unconfirmed SUBSCRIBE, so that
-    /// Celery hangs, and a worker that has just closed its connection may still pop a job.
+    /// They read requests, write replies and do the encryption of TLS. With 1, the default, the main
+    /// thread does that alone. More threads help it while many clients are active, if there are free
+    /// cores. The main thread still decodes and executes all requests, in the same order.
     #[arg(long, env = "CACHED_IO_THREADS", value_name = "COUNT",
           value_parser = value_parser!(u8).range(1..=64))]
     io_threads: Option<u8>,
@@ -126,8 +129,11 @@ impl ClientFlags {
 
     /// The limits that these flags ask for.
     pub fn limits(&self) -> ClientLimits {
+        let usual = ClientLimits::default();
+        let pools_always = cfg!(debug_assertions) && std::env::var_os(POOL_ALWAYS).is_some();
         ClientLimits {
             io_threads: self.io_threads.map_or(1, usize::from),
+            pool_from_sockets: if pools_always { 1 } else { usual.pool_from_sockets },
             connections: self.max_connections as usize,
             idle_timeout: Duration::from_secs(self.idle_timeout_s.into()),
             keepalive: Duration::from_secs(self.tcp_keepalive_s.into()),
@@ -137,7 +143,7 @@ impl ClientFlags {
                 None => PlainLines::Guess,
             },
             is_sentinel_open: self.sentinel_access == "open",
-            ..ClientLimits::default()
+            ..usual
         }
     }
 }

@@ -34,8 +34,6 @@
 //!
 //! # The way of a request
 //!
-//! With one front end:
-//!
 //! 1. The poll reports the client's socket, and the event loop lets the front end run a round.
 //! 2. `server/frontend/net/connection.rs` reads from the socket. In
 //!    `server/frontend/pipeline/pipeline.rs`, the codec of the client's protocol decodes a
@@ -50,6 +48,7 @@
 //! 6. The front end finds the connection by the ticket, encodes the reply and writes it to the
 //!    socket, still within that turn.
 
+pub(super) mod client_ports;
 mod cluster_changes;
 mod data_directory;
 mod free_memory;
@@ -75,7 +74,6 @@ use std::time::Duration;
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::Instant;
 
-use super::client_io::FrontEnds;
 use super::config::Settings;
 use super::disk::journal::Journal;
 use super::error::StartError;
@@ -88,13 +86,14 @@ use super::queues::bell::Bell;
 use super::queues::disk_reports::Reports;
 use super::queues::inbox::Inbox;
 use super::queues::own_requests::OwnRequests;
-use super::system::platform;
 use super::system::service_manager::SupervisedStart;
+use super::system::{logging, memory, platform};
 use crate::os;
+use crate::protocol::node_context::ProcessUsage;
 use crate::replica::group::{Effects, Group, Input};
 use crate::replica::router::Router;
 use crate::replica::storage::JournalFeed;
-use crate::server::frontend::{Output, Shared};
+use crate::server::frontend::{Frontend, Node, Output};
 use periodic::Periodic;
 use small_files::SmallFiles;
 use tasks::Tasks;
@@ -122,15 +121,14 @@ pub(super) struct EventLoop {
     journal: Rc<Journal>,
     small_files: SmallFiles,
     reports: Reports,
-    front_ends: FrontEnds,
+    /// The event loop waits in its poll.
+    frontend: Frontend,
     bell: Bell,
-    /// The count of connections, and the metrics.
-    shared: Arc<Shared>,
     /// The inputs of clients. It is empty between two turns.
     inputs: Vec<Input>,
-    /// The queue to the front ends, which receive it at the end of each turn.
+    /// The queue to the front end, which receives it at the end of each turn.
     outputs: Vec<Output>,
-    /// The hash of the users that the front ends have.
+    /// The hash of the users that the front end has.
     users_hash: u64,
     own_requests: Rc<OwnRequests>,
     periodic: Periodic,
@@ -139,7 +137,7 @@ pub(super) struct EventLoop {
     /// The time at which a stopping node exits, even if requests are unanswered. `None` until it is
     /// asked to stop.
     stop_by: Option<Instant>,
-    /// Whether the node is stopping, and hasn't told the front ends yet.
+    /// Whether the node is stopping, and hasn't told the front end yet.
     is_close_due: bool,
     /// Whether the node led after the last turn.
     leads: bool,
@@ -178,7 +176,7 @@ impl EventLoop {
             }
 
             // A connection closes only after its client has received all replies.
-            let is_done = effects.drained && self.shared.connection_count() == 0;
+            let is_done = effects.drained && self.frontend.connection_count() == 0;
             if is_done || self.stop_by.is_some_and(|by| Instant::now() >= by) {
                 break;
             }
@@ -210,13 +208,14 @@ impl EventLoop {
     fn wait_for_turn(&mut self, turn_at: Instant, tasks: &Tasks) -> io::Result<()> {
         let mut has_caught_up = false;
         loop {
-            let due_at = self.front_ends.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
-            let has_work = self.needs_turn() || self.front_ends.have_news();
-            let timeout = if has_work { Duration::ZERO } else { due_at - Instant::now() };
+            let due_at = self.frontend.wake_at().map_or(turn_at, |at| turn_at.min(at.into()));
+            let timeout = if self.needs_turn() { Duration::ZERO } else { due_at - Instant::now() };
 
             self.end_turn();
             self.poll(timeout, tasks)?;
-            self.front_ends.serve(&mut self.router)?;
+            if self.frontend.has_ready_clients() {
+                self.frontend.deliver([], lend(&mut self.router));
+            }
 
             let now = Instant::now();
             // If the process was paused since the poll, the turn would see a timeout although the
@@ -232,12 +231,12 @@ impl EventLoop {
     /// Waits up to `timeout`, then runs the tasks and reads the sockets of other nodes.
     fn poll(&mut self, timeout: Duration, tasks: &Tasks) -> io::Result<()> {
         let timeout = if self.peers.sockets.have_work() { Duration::ZERO } else { timeout };
-        self.bell.wait(timeout, |timeout| self.front_ends.wait(timeout, &self.router))?;
+        self.bell.wait(timeout, |timeout| self.frontend.wait(timeout))?;
         self.turn_timer.begin();
         if tasks.are_woken() {
             self.run_tasks(tasks);
         }
-        self.peers.sockets.serve(self.front_ends.sockets().take_peer_events());
+        self.peers.sockets.serve(self.frontend.sockets.take_peer_events());
         Ok(())
     }
 
@@ -249,11 +248,12 @@ impl EventLoop {
         tasks.run();
 
         self.driver.replace_router_if_due(&mut self.router);
-        self.periodic.serve_jobs(&mut self.router);
+        self.periodic.serve_jobs(&mut self.router, &mut self.frontend);
     }
 
     fn needs_turn(&self) -> bool {
-        self.inbox.needs_turn() || self.reports.needs_turn() || self.front_ends.needs_turn()
+        let has_inputs = self.inbox.needs_turn() || self.reports.needs_turn();
+        has_inputs || self.frontend.sockets.was_woken || self.frontend.needs_turn()
     }
 
     /// Lets the other nodes receive the last messages, and closes the connections to them.
@@ -268,7 +268,7 @@ impl EventLoop {
 
     fn end_turn(&mut self) {
         let (elapsed, on_cpu) = self.turn_timer.end();
-        self.shared.note_turn(elapsed, on_cpu);
+        self.frontend.common.note_turn(elapsed, on_cpu);
     }
 
     /// Once the node has to stop, this accepts no more clients, and ends the event loop when all
@@ -285,21 +285,19 @@ impl EventLoop {
     }
 
     /// Passes all inputs to the router and carries out its effects. The returned effects still say
-    /// when the next turn is due, and whether the node can exit. Fails if a disk thread or a front
-    /// end has.
+    /// when the next turn is due, and whether the node can exit. Fails if a disk thread has.
     fn turn(&mut self) -> Result<Effects, StartError> {
         let reports: Vec<_> = self.reports.take().into_iter().collect::<Result<_, _>>()?;
 
-        // This comes first, because the front ends serve some reads as soon as they take them.
         self.restrict_requests();
         self.stop_if_due();
-        self.front_ends.take_inputs(&mut self.inputs, &mut self.router)?;
+        self.frontend.take_inputs(&mut self.inputs);
         let has_no_cluster = self.driver.is_waiting();
         if has_no_cluster {
             self.take_bootstrap_requests();
         }
 
-        self.periodic.run_timers(self.router.group());
+        self.periodic.run_timers(self.router.group(), &mut self.frontend);
         let mut effects = self.run_router(reports);
         self.inbox.can_wait.set(effects.can_wait);
         self.reports.let_wait(effects.can_wait);
@@ -309,7 +307,7 @@ impl EventLoop {
         self.submit_disk_jobs(&mut effects);
 
         for (node, list) in effects.client_lists.drain(..) {
-            self.shared.named.set_list_of(node.0, list, Instant::now().into_std());
+            self.frontend.common.named.set_list_of(node.0, list, Instant::now().into_std());
         }
         if effects.removed {
             self.lifecycle.machine().on_removed();
@@ -336,10 +334,15 @@ impl EventLoop {
 
         // An idle turn would make applying look faster than it is.
         if router.group().fsm().applied() > applied_before {
-            self.shared.durations.apply.observe(started_at.elapsed().as_secs_f64());
+            self.frontend
+                .common
+                .metrics
+                .durations
+                .apply
+                .observe(started_at.elapsed().as_secs_f64());
         }
         if let Some(duration) = effects.slowest_commit {
-            self.shared.note_commit(duration);
+            self.frontend.common.note_commit(duration);
         }
         effects
     }
@@ -381,7 +384,7 @@ impl EventLoop {
         self.small_files.write(effects);
     }
 
-    /// Queues notices for the front ends if this node stops, has become the leader, or has other users.
+    /// Queues notices for the front end if this node stops, has become the leader, or has other users.
     fn announce_changes(&mut self) {
         let router = &self.router;
         if self.is_close_due && !router.keeps_connections(platform::now().time) {
@@ -413,7 +416,25 @@ impl EventLoop {
         self.outputs.extend(effects.claims.drain(..).map(Output::Claim));
         self.outputs.extend(self.router.served_at_once().map(Output::ServedAtOnce));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
-        self.front_ends.deliver(self.outputs.drain(..), &mut self.router);
+        self.frontend.sockets.was_woken = false;
+        self.frontend.deliver(self.outputs.drain(..), lend(&mut self.router));
+    }
+}
+
+/// Lends the router to the front end, with the services of the real system.
+fn lend(router: &mut Router) -> Node<'_> {
+    let random = || platform::random_u128() as u64;
+    Node { router, clock: &platform::now, instant: &std::time::Instant::now, random, usage }
+}
+
+fn usage() -> ProcessUsage {
+    let (user_time, system_time) = os::processor_times();
+    ProcessUsage {
+        resident_bytes: os::resident_bytes().unwrap_or(0),
+        system_bytes: memory::system_bytes(),
+        user_time,
+        system_time,
+        dropped_log_lines: logging::dropped_lines(),
     }
 }
 

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::replica::group::Group;
 use crate::request::client_list::{ClientList, PAUSE_PER_CLIENT};
-use crate::server::frontend::Shared;
+use crate::server::frontend::Frontend;
 
 /// The time between two looks for a change, if the list is empty.
 pub const PAUSE: Duration = Duration::from_millis(200);
@@ -35,17 +35,21 @@ impl NamedClients {
 
     /// Returns the list if a name has changed. A list expires at its receivers, so it is also
     /// returned regularly while it isn't empty.
-    pub fn list_if_due(&mut self, group: &Group, shared: &Shared) -> Option<Arc<ClientList>> {
+    pub fn list_if_due(
+        &mut self,
+        group: &Group,
+        frontend: &mut Frontend,
+    ) -> Option<Arc<ClientList>> {
         if !has_receivers(group) {
             return None;
         }
         let now = Instant::now();
-        let has_changed = shared.named.take_change();
+        let has_changed = std::mem::take(&mut frontend.common.named.has_changed);
         if !has_changed && self.refresh_at.is_none_or(|at| now < at) {
             return None;
         }
 
-        let clients = shared.named_clients(now);
+        let clients = frontend.named_clients(now);
         self.count = clients.len();
         let interval = REFRESH_AFTER.max(self.pause());
         self.refresh_at = (!clients.is_empty()).then_some(now + interval);

@@ -22,7 +22,7 @@ use crate::replica::router::Router;
 use crate::server::config::Settings;
 use crate::server::disk::clock_file;
 use crate::server::disk::history::Keeper;
-use crate::server::frontend::Shared;
+use crate::server::frontend::Frontend;
 use crate::server::peers::Peers;
 use crate::server::peers::checks::Checks;
 use crate::server::queues::job::Job;
@@ -35,7 +35,6 @@ const SETTLED_CLOCK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Periodic {
     timers: TimerTable,
     pub(super) settings: Settings,
-    pub(super) shared: Arc<Shared>,
     pub(super) peers: Rc<Peers>,
     free_memory: Job<()>,
     checks: Checks,
@@ -57,7 +56,6 @@ impl Periodic {
     pub fn new(
         settings: &Settings,
         peers: Rc<Peers>,
-        shared: Arc<Shared>,
         history: Option<Arc<Keeper>>,
         mut like_redis: Option<Watch>,
     ) -> Self {
@@ -67,7 +65,6 @@ impl Periodic {
         Self {
             timers: TimerTable::new(Instant::now()),
             settings: settings.clone(),
-            shared,
             peers,
             free_memory: Job::default(),
             checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
@@ -88,10 +85,10 @@ impl Periodic {
     }
 
     /// Does the work of the timers that are due.
-    pub fn run_timers(&mut self, group: &Group) {
+    pub fn run_timers(&mut self, group: &Group, frontend: &mut Frontend) {
         let now = Instant::now();
         while let Some(timer) = self.timers.next_expired(now) {
-            self.on_timer(timer, group);
+            self.on_timer(timer, group, frontend);
         }
     }
 
@@ -101,7 +98,7 @@ impl Periodic {
     }
 
     /// Serves the jobs after tasks have run, and takes the results of those that have finished.
-    pub fn serve_jobs(&mut self, router: &mut Router) {
+    pub fn serve_jobs(&mut self, router: &mut Router, frontend: &mut Frontend) {
         self.unused_memory.move_slice(router);
         if self.unused_memory.take_outcome() {
             self.timers.restart(Timer::UnusedMemory, Instant::now());
@@ -118,21 +115,23 @@ impl Periodic {
         }
 
         if has_news {
-            self.publish_warnings(group);
+            frontend.common.set_warnings(self.warnings(group));
         }
     }
 
-    fn on_timer(&mut self, timer: Timer, group: &Group) {
+    fn on_timer(&mut self, timer: Timer, group: &Group, frontend: &mut Frontend) {
         match timer {
             Timer::FreeMemory => self.measure_free_memory(group),
             Timer::Checks => self.checks.report(group.raft(), &self.peers),
-            Timer::NamedClients => self.send_named_clients(group),
+            Timer::NamedClients => self.send_named_clients(group, frontend),
             Timer::History => self.follow_history(group),
             Timer::WallClock => self.check_wall_clock(group),
             Timer::DataDirectory => self.inspect_directory(group),
-            Timer::Warnings => self.publish_warnings(group),
+            Timer::Warnings => frontend.common.set_warnings(self.warnings(group)),
             Timer::RedisFiles => self.compare_redis_files(group),
-            Timer::UnusedMemory => self.unused_memory.look(group.fsm(), &self.shared),
+            Timer::UnusedMemory => {
+                self.unused_memory.look(group.fsm(), &mut frontend.common.records.is_purge_due)
+            }
         }
     }
 
@@ -144,8 +143,8 @@ impl Periodic {
         }
     }
 
-    fn send_named_clients(&mut self, group: &Group) {
-        if let Some(list) = self.named_clients.list_if_due(group, &self.shared) {
+    fn send_named_clients(&mut self, group: &Group, frontend: &mut Frontend) {
+        if let Some(list) = self.named_clients.list_if_due(group, frontend) {
             self.peers.inbox.submit(Input::OwnClients(list));
         }
         self.timers.set(Timer::NamedClients, Instant::now() + self.named_clients.pause());

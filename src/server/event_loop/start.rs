@@ -5,12 +5,12 @@ use std::io;
 use std::mem::ManuallyDrop;
 use std::net::TcpListener as StdListener;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use tokio::net::TcpListener;
 use tokio::task::spawn_local;
 
 use super::EventLoop;
+use super::client_ports::ClientPorts;
 use super::like_redis::Watch;
 use super::periodic::Periodic;
 use super::small_files::SmallFiles;
@@ -21,8 +21,6 @@ use crate::replica::router::Router;
 use crate::replica::storage::JournalFeed;
 use crate::request::shards::FIRST_NAME;
 use crate::request::tracking::Note;
-use crate::server::client_io::FrontEnds;
-use crate::server::client_io::ports::ClientPorts;
 use crate::server::config::{PeerLimits, Settings};
 use crate::server::disk::journal::Journal;
 use crate::server::disk::key_file::KeyFile;
@@ -37,6 +35,7 @@ use crate::server::offline::password_reset;
 use crate::server::peers::auth::access::Access;
 use crate::server::peers::sockets::Sockets;
 use crate::server::peers::{Peers, incoming};
+use crate::server::queues::bell::Bell;
 use crate::server::queues::disk_reports::Reports;
 use crate::server::queues::inbox::Inbox;
 use crate::wal::StdDisk;
@@ -69,7 +68,7 @@ impl EventLoop {
         Ok(event_loop)
     }
 
-    /// Connects the front ends, the router, the journal, the peers and the lifecycle.
+    /// Connects the front end, the router, the journal, the peers and the lifecycle.
     fn assemble(
         settings: &Settings,
         started: Started,
@@ -77,30 +76,23 @@ impl EventLoop {
         watch: Option<Watch>,
     ) -> Result<Self, StartError> {
         let Started { group, unjoined, own, disk, keys, beginning, history, .. } = started;
-        let mut frontends = clients.open(settings)?;
-        for frontend in &mut frontends {
-            frontend.set_restrictions(settings.disabled_commands(), settings.exposure.clone());
-            frontend.set_latency_settings(settings.tunables.latency);
-            frontend.set_subscriber_limit(settings.tunables.clients.subscriber_limit_bytes);
-        }
-        let shared = Arc::clone(frontends[0].shared());
-        shared.guards.get_or_init(|| settings.guards());
-        let (mut front_ends, bell) = FrontEnds::start(frontends)?;
+        let frontend = clients.open(settings)?;
+        let bell = Bell::new(frontend.sockets.wake());
 
         let reports = Reports::new(bell.clone());
-        let journal = Journal::new(unjoined, reports.clone(), shared.durations.sync.clone());
+        let sync_durations = frontend.common.metrics.durations.sync.clone();
+        let journal = Journal::new(unjoined, reports.clone(), sync_durations);
         let parts = NodeParts::new(settings, &group, journal, beginning);
 
         let remembered = keys.addresses.clone();
-        let sockets = Sockets::new(front_ends.sockets().registry()?);
+        let sockets = Sockets::new(frontend.sockets.registry()?);
         let peers = parts.connect_peers(own, disk.clone(), keys, sockets);
         let driver = parts.start_lifecycle(&peers, remembered);
 
         let record_file = watch.as_ref().map(|watch| Rc::clone(&watch.file));
         let small_files =
             SmallFiles::start(&settings.data_dir, disk, Rc::clone(&peers), record_file);
-        let periodic =
-            Periodic::new(settings, Rc::clone(&peers), Arc::clone(&shared), history, watch);
+        let periodic = Periodic::new(settings, Rc::clone(&peers), history, watch);
 
         Ok(Self {
             settings: settings.clone(),
@@ -114,12 +106,11 @@ impl EventLoop {
             journal: parts.journal,
             small_files,
             reports,
-            front_ends,
+            frontend,
             bell,
-            shared,
             inputs: Vec::new(),
             outputs: Vec::new(),
-            // This is the hash of the initial users, with which the front ends start.
+            // This is the hash of the initial users, with which the front end starts.
             users_hash: 0,
             periodic,
             feed: JournalFeed::default(),

@@ -16,7 +16,6 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
@@ -26,7 +25,6 @@ use crate::fsm::Fsm;
 use crate::fsm::data::store::DefragCursor;
 use crate::os;
 use crate::replica::router::Router;
-use crate::server::frontend::Shared;
 use crate::server::queues::job::Job;
 use crate::server::system::memory;
 
@@ -80,7 +78,7 @@ pub struct UnusedMemory {
 
 impl UnusedMemory {
     /// Looks at the node's memory, and begins an attempt if one is due.
-    pub fn look(&mut self, fsm: &Fsm, shared: &Shared) {
+    pub fn look(&mut self, fsm: &Fsm, is_purge_due: &mut bool) {
         if self.attempt.is_running() {
             return;
         }
@@ -89,7 +87,7 @@ impl UnusedMemory {
         let before = Footprint::of(&self.data_set);
         self.defragmenter.observe(before);
 
-        let is_purge = shared.is_purge_due.swap(false, Relaxed);
+        let is_purge = std::mem::take(is_purge_due);
         if !is_purge {
             if !before.has_surplus(is_busy) {
                 self.looks_to_skip = 0;

@@ -1,19 +1,20 @@
 //! Computes the warnings and notices that the server has about this node. A new one is added here.
 //!
 //! A status has the router's warnings first, which follow from the state of the cluster and so are
-//! known to the simulator too. The front ends add the few that are about their own clients.
+//! known to the simulator too.
 
 use super::EventLoop;
 use super::periodic::Periodic;
 use crate::replica::group::Group;
 use crate::request::Status;
+use crate::request::warnings::Warning;
 use crate::server::lifecycle::handle::facts_of;
 use crate::server::peers::tunnels;
 
 impl Periodic {
-    /// Computes the lasting warnings and notices, and gives them to the front ends. A timer does this
-    /// instead of a request, because some have to be logged when they arise.
-    pub(super) fn publish_warnings(&mut self, group: &Group) {
+    /// Computes the lasting warnings and notices. A timer does this instead of a request,
+    /// because some have to be logged when they arise.
+    pub(super) fn warnings(&mut self, group: &Group) -> Vec<Warning> {
         let mut all = self.settings.mistakes.clone();
         all.extend(self.history.as_ref().and_then(|history| history.warning()));
         all.extend(self.directory.warnings(&self.settings.data_dir, group));
@@ -22,7 +23,7 @@ impl Periodic {
         if let Some(watch) = &mut self.like_redis {
             all.extend(watch.warnings(group.fsm()));
         }
-        self.shared.set_warnings(all);
+        all
     }
 }
 

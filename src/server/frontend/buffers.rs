@@ -46,30 +46,8 @@ impl BufferUsage {
     }
 }
 
-/// A [`BufferUsage`] that one thread stores, and that others read without a lock.
-#[derive(Default)]
-pub struct PublishedUsage {
-    buffered_bytes: AtomicUsize,
-    counted_bytes: AtomicUsize,
-}
-
-impl PublishedUsage {
-    #[inline]
-    pub fn store(&self, usage: BufferUsage) {
-        self.buffered_bytes.store(usage.buffered_bytes, Relaxed);
-        self.counted_bytes.store(usage.counted_bytes, Relaxed);
-    }
-
-    #[inline]
-    pub fn load(&self) -> BufferUsage {
-        BufferUsage {
-            buffered_bytes: self.buffered_bytes.load(Relaxed),
-            counted_bytes: self.counted_bytes.load(Relaxed),
-        }
-    }
-}
-
-/// The shared parts that the connections of a node hold.
+/// The shared parts that the connections hold. The thread that sends the last byte of a part drops
+/// it, so the table has a lock.
 #[derive(Default)]
 pub struct SharedParts {
     table: Mutex<Table>,

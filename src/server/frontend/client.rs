@@ -39,8 +39,6 @@ pub struct Client {
     pub watched_keys: Vec<u64>,
     /// Whether it has sent MONITOR.
     pub is_monitor: bool,
-    /// Whether its MONITOR output is held back until the node has caught up.
-    pub awaits_catch_up: bool,
     /// The login of the client.
     pub gate: Gate,
     /// Whether it has begun to speak RESP at a sentinel port that needs no login.
@@ -70,7 +68,6 @@ impl Client {
             description: ClientDescription::default(),
             watched_keys: Vec::new(),
             is_monitor: false,
-            awaits_catch_up: false,
             gate: Gate::default(),
             is_at_open_sentinel: false,
             is_killed: false,

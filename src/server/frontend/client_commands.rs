@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use super::common::Common;
 use super::context::ConnectionContext;
 use super::net::rounds::Connections;
-use super::thread_state::Common;
 use crate::protocol::node_context::Pause;
 use crate::replica::group::{AskedCommand, Input, Ticket};
 use crate::request::client_command::{ClientAnswer, ClientCommand, KillFilter};
@@ -20,12 +20,12 @@ struct Unanswered {
     until: Instant,
 }
 
-/// The commands that one front end has executed, and not answered.
+/// The commands that the front end has executed, and not answered.
 #[derive(Default)]
 pub struct ClientCommands(Vec<Unanswered>);
 
 impl ClientCommands {
-    /// Executes a command for the clients of this front end.
+    /// Executes a command for the clients of this node.
     #[cold]
     pub fn execute(
         &mut self,
@@ -34,8 +34,7 @@ impl ClientCommands {
         cx: &mut ConnectionContext,
     ) {
         let now = cx.read_clock();
-        let front_ends = cx.shared.members.len() as u32;
-        let mut answer = ClientAnswer { number: asked.number, front_ends, ..Default::default() };
+        let mut answer = ClientAnswer { number: asked.number, parts: 1, ..Default::default() };
         let mut writes = Vec::new();
 
         let common = &mut *cx.common;

@@ -1,43 +1,35 @@
-//! The view that a connection and its codec have of their front end, and of the whole node.
+//! The view that a connection and its codec have of the front end and of the node.
 
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use log::LevelFilter;
-use parking_lot::MutexGuard;
 
-use super::buffers::BufferUsage;
 use super::client::Client;
-use super::host::Host;
+use super::common::{Common, now_ms};
 use super::logins::gate::Authorizer;
-use super::node_state::{Shared, now_ms, now_s};
-use super::reports::metrics::{Metrics, NodeState};
-use super::reports::statistics::{ErrorCounts, Statistics};
-use super::thread_state::Common;
-use crate::acl::{Denial, Login, Users};
+use super::node::Node;
+use super::reports::metrics::NodeState;
+use super::reports::statistics::Statistics;
+use crate::acl::{Denial, Login};
+use crate::os;
 use crate::protocol::Protocol;
-use crate::protocol::denial_log::{DenialCounts, LoggedDenial};
+use crate::protocol::denial_log::DenialCounts;
 use crate::protocol::node_context::{
-    Check, ClientCounts, ClientDescription, ClientInfo, ClientSettings, CommandEvent,
-    CommandStatistics, Judgement, LoginScope, NodeContext, NodeInfo, Pause, ProcessUsage, Verdict,
-    edit_settings_of,
+    Check, ClientDescription, ClientInfo, CommandEvent, CommandStatistics, Judgement, LoginScope,
+    NodeContext, Pause, ProcessUsage, Verdict, WatchCounts,
 };
-use crate::protocol::slow_log::{LatencySettings, SlowLog};
-use crate::replica::group::Counts;
+use crate::protocol::node_view::{ClientCounts, ClientSettings, NodeView, Records};
+use crate::replica::group::Input;
 use crate::request::client_command::ClientCommand;
 use crate::request::client_list::ClientList;
-use crate::request::directory::Directory;
-use crate::request::guards::Guards;
 use crate::request::tracking::Note;
-use crate::request::warnings::Warning;
-use crate::request::{Availability, Declaration, Health, Key, Security, Status};
+use crate::request::{Availability, Counts, Declaration, Health, Key, Security, Status};
 use crate::types::Unblock;
-use crate::types::hidden::sources::ScriptCounts;
 
 /// Reading or writing this many bytes takes about as long as executing one command.
 pub const BYTES_PER_COMMAND: usize = 1 << 10;
@@ -51,60 +43,25 @@ pub struct ConnectionContext<'a> {
     pub id: u64,
     /// The last reading of the clock.
     pub now: Instant,
+    /// The time at which the front end has started.
+    pub started_at: Instant,
+    /// Whether the pool reads and writes the sockets in this round.
+    pub uses_pool: bool,
     /// The state of the front end.
-    pub common: MutexGuard<'a, Common>,
-    /// The position of the front end among all of them.
-    pub position: usize,
-    /// The state of all front ends.
-    pub shared: &'a Shared,
-    /// The thread on which the front end runs.
-    pub host: &'a mut dyn Host,
+    pub common: &'a mut Common,
+    /// The rest of the node.
+    pub node: Node<'a>,
 }
 
 impl ConnectionContext<'_> {
-    /// Calls `visit` for each front end, this one included, and wakes those that have work
-    /// afterwards. Meanwhile, other front ends may visit this one.
-    ///
-    /// An input that the visit adds, such as the end of a blocking command, doesn't wait for the thread
-    /// of its front end. Otherwise a request that follows this client's reply could overtake it.
-    pub fn visit_all(&mut self, mut visit: impl FnMut(&mut Common)) {
-        if self.shared.members.len() < 2 {
-            return visit(&mut self.common);
-        }
-
-        MutexGuard::unlocked(&mut self.common, || {
-            let _only_visitor = self.shared.visit.lock();
-            for (position, member) in self.shared.members.iter().enumerate() {
-                let mut common = member.common.lock();
-                let inputs_before = common.inputs.len();
-                visit(&mut common);
-
-                if common.inputs.len() > inputs_before {
-                    self.host.hand_over_at_once(position, &mut common.inputs);
-                }
-                if !common.woken.is_empty() || common.is_unpaused {
-                    (member.wake)();
-                }
-            }
-        });
-    }
-
-    /// Replaces the memory of one connection in the budget.
-    #[inline]
-    pub fn replace_usage(&mut self, old: BufferUsage, new: BufferUsage) {
-        self.common.usage.remove(old);
-        self.common.usage.add(new);
-        self.shared.budget.publish(self.position, self.common.usage);
-    }
-
     /// Counts a large value or message for the connection, for as long as the result exists.
     pub fn hold_shared(&self, bytes: Bytes) -> Bytes {
-        self.shared.budget.shared_parts.hold(self.id, bytes)
+        self.common.buffers.shared_parts.hold(self.id, bytes)
     }
 
     /// Reads the clock again.
     pub fn read_clock(&mut self) -> Instant {
-        self.now = self.host.now();
+        self.now = (self.node.instant)();
         self.now
     }
 
@@ -139,14 +96,14 @@ impl ConnectionContext<'_> {
     fn with_authorizer<T>(&mut self, decide: impl FnOnce(&mut Authorizer) -> T) -> T {
         let Common { clients, logins, inputs, .. } = &mut *self.common;
         let gate = &mut clients.get_mut(&self.id).expect("the connection is open").gate;
-        let has_lease = &|| self.host.is_caught_up();
+        let has_lease = &|| self.node.is_caught_up();
         decide(&mut Authorizer { id: self.id, now: self.now, gate, logins, inputs, has_lease })
     }
 
     /// Logs the client's address, unless another failed login was logged a moment ago.
     #[cold]
-    fn log_failed_login(&self, name: &[u8]) {
-        let Some(unlogged) = self.shared.failed_logins.lock().note(self.now) else { return };
+    fn log_failed_login(&mut self, name: &[u8]) {
+        let Some(unlogged) = self.common.failed_logins.note(self.now) else { return };
 
         // An unknown name may be a password that was typed in the wrong place.
         let user = match self.common.logins.users().find(name) {
@@ -175,7 +132,7 @@ impl ConnectionContext<'_> {
         {
             let name = name.unwrap_or(client.user.as_bytes());
             let name = String::from_utf8_lossy(&name[..name.len().min(SHOWN_NAME_BYTES)]);
-            self.shared.denials.lock().add(denial.clone(), name.into_owned(), client, now_ms());
+            self.common.records.denials.add(denial.clone(), name.into_owned(), client, now_ms());
         }
         verdict
     }
@@ -189,104 +146,74 @@ impl fmt::Display for ConnectionContext<'_> {
 }
 
 impl NodeContext for ConnectionContext<'_> {
-    fn node_info(&self) -> NodeInfo {
-        let scripts = self.host.script_sources().counts();
-        NodeInfo { usage: self.host.usage(), scripts, ..self.node_settings() }
-    }
-
-    fn node_settings(&self) -> NodeInfo {
+    fn view(&self) -> NodeView<'_> {
         let common = &*self.common;
-        let counts = self.host.counts();
-        NodeInfo {
-            process_id: std::process::id(),
-            format: counts.format,
-            notified: counts.notified,
-            notifies_all_shards: counts.notifies_all_shards,
-            history_since_ms: counts.history_since_ms,
-            disk_used_bytes: counts.disk_used_bytes,
-            disk_free_bytes: counts.disk_free_bytes,
-            is_tls_only: common.tls.as_ref().is_some_and(|tls| tls.is_only()),
-            was_reached: counts.was_reached,
-            tracked: counts.tracked,
-            shards: counts.shards,
-            election_timeout: counts.election_timeout,
-            uptime_s: (self.now - self.shared.started_at).as_secs(),
-            started_s: self.shared.started_s,
+        let limits = &common.limits;
+        NodeView {
+            process_id: common.process_id,
             port: common.port,
-            io_threads: self.shared.members.len(),
-            memory: self.host.memory_limit(),
-            clients_limit: common.limits.connections as u64,
-            usage: ProcessUsage::default(),
-            peak_memory_bytes: counts.peak_memory_bytes,
-            weight_bytes: counts.weight_bytes,
-            weight_limit_bytes: counts.weight_limit_bytes,
-            buffered_bytes: self.shared.budget.usage().buffered_bytes as u64,
+            io_threads: limits.io_threads,
+            started_s: common.started_s,
+            uptime: self.now - self.started_at,
+            has_shards: self.node.has_shards(),
+            has_protected_mode: common.exposure.has_protected_mode,
+            log_level: log::max_level(),
             client_settings: ClientSettings {
-                idle_timeout_s: common.limits.idle_timeout.as_secs() as u32,
-                keepalive_s: common.limits.keepalive.as_secs() as u32,
-                output_limit_bytes: common.limits.output_limit_bytes,
+                max_clients: limits.connections,
+                idle_timeout_s: limits.idle_timeout.as_secs() as u32,
+                keepalive_s: limits.keepalive.as_secs() as u32,
+                output_limit_bytes: limits.output_limit_bytes,
                 subscriber_limit_bytes: common.raised_subscriber_limit_bytes,
             },
-            evicted: counts.evicted.saturating_sub(common.counts_at_reset.evicted),
-            subscribers: counts.subscribers,
-            expired: counts.expired.saturating_sub(common.counts_at_reset.expired),
-            expired_members: counts
-                .expired_members
-                .saturating_sub(common.counts_at_reset.expired_members),
-            evicted_scripts: counts
-                .evicted_scripts
-                .saturating_sub(common.counts_at_reset.evicted_scripts),
-            scripts: ScriptCounts::default(),
-            expiring_collections: counts.expiring_collections,
+            connected_clients: common.clients.len(),
+            waiting_clients: common.blocked.len(),
+            buffered_bytes: common.buffers.usage().buffered_bytes,
+            users: common.logins.users(),
+            directory: self.node.router.directory(),
+            records: &common.records,
         }
     }
 
-    fn client_counts(&mut self) -> ClientCounts {
-        let Counts { waiters: blocked_clients, blocking_keys, hits, misses, .. } =
-            self.host.counts();
-        let mut counts = ClientCounts { blocked_clients, blocking_keys, ..ClientCounts::default() };
-        counts.hits = hits.saturating_sub(self.common.counts_at_reset.hits);
-        counts.misses = misses.saturating_sub(self.common.counts_at_reset.misses);
-        counts.denials = self.shared.denials.lock().counts;
+    fn records(&mut self) -> &mut Records {
+        &mut self.common.records
+    }
 
-        let mut watched_keys = HashSet::<u64>::new();
-        self.visit_all(|common| {
-            counts.add(&common.client_counts());
-            for client in common.clients.values() {
-                counts.watching_clients += u64::from(client.description.watched > 0);
-                watched_keys.extend(&client.watched_keys);
-            }
-        });
-        counts.watched_keys = watched_keys.len() as u64;
-        counts
+    fn counts(&self) -> Counts {
+        self.node.router.counts()
+    }
+
+    fn watch_counts(&self) -> WatchCounts {
+        let mut clients = 0;
+        let mut keys = HashSet::<u64>::new();
+        for client in self.common.clients.values() {
+            clients += usize::from(client.description.watched > 0);
+            keys.extend(&client.watched_keys);
+        }
+        WatchCounts { clients, keys: keys.len() }
+    }
+
+    fn usage(&self) -> ProcessUsage {
+        (self.node.usage)()
     }
 
     fn availability(&self) -> Availability {
-        self.host.availability()
+        self.node.router.availability((self.node.clock)().time)
     }
 
     fn health(&self) -> Health {
-        self.host.health()
+        self.node.router.health((self.node.clock)().time)
     }
 
-    fn directory(&self) -> Arc<Directory> {
-        self.host.directory()
+    fn wall_time_ms(&self) -> Option<u64> {
+        Some(now_ms())
     }
 
-    fn wall_time_s(&self) -> Option<u64> {
-        Some(now_s())
+    fn command_statistics(&self) -> Vec<CommandStatistics> {
+        self.common.statistics.summaries()
     }
 
-    fn command_statistics(&mut self) -> Vec<CommandStatistics> {
-        let mut all = Statistics::default();
-        self.visit_all(|common| all.add_commands(&mut common.statistics));
-        all.summaries()
-    }
-
-    fn error_counts(&mut self) -> Vec<(String, u64)> {
-        let mut all = ErrorCounts::default();
-        self.visit_all(|common| all.add(&common.statistics.errors));
-        all.iter().map(|(code, count)| (code.to_owned(), count)).collect()
+    fn error_counts(&self) -> Vec<(String, u64)> {
+        self.common.statistics.errors.iter().map(|(code, count)| (code.to_owned(), count)).collect()
     }
 
     #[inline]
@@ -294,28 +221,16 @@ impl NodeContext for ConnectionContext<'_> {
         self.count_event(name, event);
     }
 
-    fn log_level(&self) -> LevelFilter {
-        log::max_level()
-    }
-
     fn set_log_level(&mut self, level: LevelFilter) {
         log::set_max_level(level);
     }
 
     fn time_us(&self, unix_ms: u64) -> u64 {
-        self.shared.time_us(unix_ms)
+        self.common.time_us(unix_ms)
     }
 
     fn clients_of_others(&self) -> Vec<Arc<ClientList>> {
-        self.shared.named.of_others(self.now)
-    }
-
-    fn has_shards(&self) -> bool {
-        self.host.counts().is_sharded
-    }
-
-    fn users(&self) -> Arc<Users> {
-        Arc::clone(self.common.logins.users())
+        self.common.named.of_others(self.now)
     }
 
     fn catch_up(&mut self) -> Poll<()> {
@@ -356,7 +271,7 @@ impl NodeContext for ConnectionContext<'_> {
         // The password may be newer than the snapshot that the node is loading.
         if let Poll::Ready(Err(denial)) = &mut verdict
             && self.client().gate.is_caught_up == Some(false)
-            && self.host.counts().loads_snapshot
+            && self.counts().loads_snapshot
         {
             *denial = Denial::Loading;
         }
@@ -370,103 +285,64 @@ impl NodeContext for ConnectionContext<'_> {
         self.client().gate.set_login(Login::ANONYMOUS);
     }
 
-    fn denials(&self) -> (Vec<LoggedDenial>, u64) {
-        (self.shared.denials.lock().entries.clone().into(), now_ms())
-    }
-
-    fn clear_denials(&mut self) {
-        self.shared.denials.lock().entries.clear();
-    }
-
-    fn security(&mut self) -> Security {
-        let users = self.users();
-        let mut security = Security {
-            login: users.login_mode(),
-            requires_tls: users.requires_tls,
-            certificate_days_left: self.common.tls.as_ref().map(|tls| tls.days_left()),
-            ..Security::default()
-        };
-
+    fn security(&self) -> Security {
+        let Common { clients, logins, tls, .. } = &*self.common;
+        let users = logins.users();
         // A client may have logged in with the password before the cluster had it.
         let is_anonymous = |Client { gate, .. }: &&Client| {
             gate.is_anonymous
                 && users.user_of(gate.login).is_ok_and(|user| !gate.login.is_proved_for(user))
         };
-        self.visit_all(|Common { clients, logins, .. }| {
-            security.anonymous_clients += clients.values().filter(is_anonymous).count() as u64;
-            security.anonymous_requests += logins.anonymous_requests;
-            security.failed_logins += logins.failed;
-        });
-        security
+
+        Security {
+            login: users.login_mode(),
+            requires_tls: users.requires_tls,
+            certificate_days_left: tls.as_ref().map(|tls| tls.days_left()),
+            anonymous_clients: clients.values().filter(is_anonymous).count() as u64,
+            anonymous_requests: logins.anonymous_requests,
+            failed_logins: logins.failed,
+            ..Security::default()
+        }
     }
 
     fn random(&self) -> Option<u64> {
-        Some(self.host.seed())
+        Some((self.node.random)())
     }
 
     fn clients(&mut self) -> Vec<ClientInfo> {
-        let now = self.now;
-        let mut all = Vec::new();
-        self.visit_all(|Common { clients, logins, .. }| {
-            let listed = clients.iter().filter(|(_, client)| !client.is_killed);
-            all.extend(listed.map(|(&id, client)| client.info(id, logins.users(), now)));
-        });
+        let users = self.common.logins.users();
+        let listed = self.common.clients.iter().filter(|(_, client)| !client.is_killed);
+        let mut all = Vec::from_iter(listed.map(|(&id, client)| client.info(id, users, self.now)));
         self.spend_commands(all.len() / CLIENTS_PER_COMMAND);
         all.sort_by_cached_key(|client| client.id);
         all
     }
 
     fn kill(&mut self, clients: &[u64]) {
-        self.visit_all(|common| {
-            for &id in clients {
-                common.kill(id);
-            }
-        });
-    }
-
-    fn unblock(&mut self, client: u64, how: Unblock) -> bool {
-        let mut was_blocked = false;
-        self.visit_all(|common| was_blocked |= common.unblock(client, how));
-        was_blocked
-    }
-
-    fn track(&mut self, note: Note) {
-        let precedes_reply = !matches!(note, Note::Read(..));
-        self.common.inputs.push(crate::replica::group::Input::Track(self.id, note));
-
-        // A write that follows the reply must find the note, or its invalidation would be late or missing.
-        if precedes_reply {
-            self.host.hand_over_at_once(self.position, &mut self.common.inputs);
+        for &id in clients {
+            self.common.kill(id);
         }
     }
 
+    fn unblock(&mut self, client: u64, how: Unblock) -> bool {
+        self.common.unblock(client, how)
+    }
+
+    fn track(&mut self, note: Note) {
+        self.common.inputs.push(Input::Track(self.id, note));
+    }
+
     fn fail_over(&mut self, master: u128) {
-        self.common.inputs.push(crate::replica::group::Input::Failover(master));
+        self.common.inputs.push(Input::Failover(master));
     }
 
     fn pause(&mut self, pause: Option<Pause>) {
-        let now = self.host.now();
-        self.visit_all(|common| common.set_pause(pause, now));
+        let now = self.read_clock();
+        self.common.set_pause(pause, now);
     }
 
     fn send_to_other_nodes(&mut self, command: ClientCommand) {
-        self.common.inputs.push(crate::replica::group::Input::ClientCommand(Box::new(command)));
-    }
-
-    fn slow_log(&self) -> MutexGuard<'_, SlowLog> {
-        self.shared.slow_log.lock()
-    }
-
-    fn latency_settings(&self) -> LatencySettings {
-        self.common.latency
-    }
-
-    fn set_latency_settings(&mut self, settings: LatencySettings) {
-        let slow_log = &self.shared.slow_log;
-        self.visit_all(|common| {
-            common.latency = settings;
-            slow_log.lock().set_settings(settings);
-        });
+        self.common.inputs.push(Input::ClientCommand(Box::new(command)));
     }
 
     fn note_slow_command(&mut self, asked: &[u8]) {
@@ -480,10 +356,7 @@ impl NodeContext for ConnectionContext<'_> {
 
     fn set_description(&mut self, description: ClientDescription) {
         if self.client().description.name != description.name {
-            self.shared.named.note_change();
-        }
-        if description.is_subscriber() {
-            self.shared.note_need_for_order();
+            self.common.named.has_changed = true;
         }
         if description.watched == 0 {
             self.client().watched_keys = Vec::new();
@@ -498,20 +371,19 @@ impl NodeContext for ConnectionContext<'_> {
     fn note_command(&mut self, name: &'static str) -> bool {
         self.client().command = name;
         self.common.decoded_command = Some(name);
-        self.shared.monitors.are_any()
+        self.common.monitors.are_any()
     }
 
     fn set_monitor(&mut self, is_wanted: bool) -> bool {
         if is_wanted != self.client().is_monitor {
-            let wake = is_wanted.then_some(&self.shared.members[self.position].wake);
-            self.client().is_monitor = self.shared.monitors.set(self.id, wake);
+            self.client().is_monitor = self.common.monitors.set(self.id, is_wanted);
         }
         self.client().is_monitor
     }
 
     fn show_to_monitors(&mut self, db: u8, args: &mut dyn Iterator<Item = &[u8]>) {
         let address = self.client().address;
-        let shown_bytes = self.shared.monitors.show(db, address, args);
+        let shown_bytes = self.common.monitors.show(db, address, args);
         // Quoting a byte takes several times as long as sending it.
         self.spend(1, 4 * shown_bytes);
     }
@@ -520,72 +392,33 @@ impl NodeContext for ConnectionContext<'_> {
         self.common.disabled_commands.has(command)
     }
 
-    fn has_protected_mode(&self) -> bool {
-        self.common.exposure.has_protected_mode
-    }
-
-    fn guards(&self) -> Guards {
-        self.shared.guards.get().cloned().unwrap_or_default()
-    }
-
-    fn notices(&self) -> Vec<Warning> {
-        self.shared.notices()
-    }
-
-    fn ignored_setting(&self, name: &str) -> Option<String> {
-        self.shared.ignored_setting(name)
-    }
-
-    fn set_ignored_setting(&mut self, name: &'static str, value: String) {
-        self.shared.set_ignored_setting(name, value);
-    }
-
-    fn edit_settings(&mut self, edit: &dyn Fn(&mut LatencySettings, &mut ClientSettings)) {
-        // The front end that has the lock may be waiting to visit this one.
-        let shared = self.shared;
-        let _only_editor = MutexGuard::unlocked(&mut self.common, || shared.editing.lock());
-        edit_settings_of(self, edit);
-    }
-
     fn set_client_settings(&mut self, settings: ClientSettings) {
-        self.visit_all(|common| {
-            common.set_subscriber_limit(settings.subscriber_limit_bytes);
-            let Common { limits, woken, clients, budget, .. } = common;
-            limits.idle_timeout = Duration::from_secs(settings.idle_timeout_s.into());
-            limits.set_output_limit(settings.output_limit_bytes);
-            // Each connection sets its timer again.
-            woken.extend(clients.keys());
-            *budget = budget.saturating_sub(clients.len());
-        });
+        self.common.set_subscriber_limit(settings.subscriber_limit_bytes);
+        let Common { limits, woken, clients, budget, .. } = &mut *self.common;
+        limits.idle_timeout = Duration::from_secs(settings.idle_timeout_s.into());
+        limits.set_output_limit(settings.output_limit_bytes);
+
+        // Each connection sets its timer again.
+        woken.extend(clients.keys());
+        *budget = budget.saturating_sub(clients.len());
     }
 
-    fn metrics(&mut self, status: &Status, is_open_metrics: bool) -> String {
-        let mut metrics = Metrics::default();
-        self.visit_all(|common| metrics.add(&common.metrics));
+    fn metrics(&self, status: &Status, is_open_metrics: bool) -> String {
         let node = NodeState {
-            info: self.node_info(),
-            clients: self.client_counts(),
-            durations: self.shared.durations.clone(),
-            counts: self.host.counts(),
+            view: self.view(),
+            usage: self.usage(),
+            counts: self.counts(),
             security: self.security(),
             health: self.health(),
-            notices: self.notices(),
-            disk: self.shared.disk_space.get().and_then(|disk_space| disk_space()),
+            disk: self.common.data_dir.as_deref().and_then(os::disk_space),
         };
-        metrics.text(status, &node, is_open_metrics)
-    }
-
-    fn purge_memory(&mut self) {
-        self.shared.is_purge_due.store(true, Relaxed);
+        self.common.metrics.text(status, &node, is_open_metrics)
     }
 
     fn reset_counts(&mut self) {
-        self.shared.denials.lock().counts = DenialCounts::default();
-        let counts = self.host.counts();
-        self.visit_all(|common| {
-            common.counts_at_reset = counts;
-            common.statistics = Statistics::default();
-            common.info = ClientCounts::default();
-        });
+        self.common.statistics = Statistics::default();
+        self.common.records.counts_at_reset = self.counts();
+        self.common.records.counts = ClientCounts::default();
+        self.common.records.denials.counts = DenialCounts::default();
     }
 }

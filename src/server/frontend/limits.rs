@@ -13,8 +13,11 @@ use crate::util::format::Format;
 pub struct ClientLimits {
     /// The maximum sizes of requests and replies.
     pub protocol: protocol::Limits,
-    /// Number of front ends.
+    /// Number of threads that read and write the sockets, including that of the event loop.
     pub io_threads: usize,
+    /// The number of sockets from which these threads share them. For fewer, waking a thread takes
+    /// longer than the system calls.
+    pub pool_from_sockets: usize,
     /// Maximum number of connections. A further one gets an error, and is closed.
     pub connections: usize,
     /// Unanswered requests at which a connection's further requests have to wait.
@@ -27,7 +30,7 @@ pub struct ClientLimits {
     /// The budget for buffers: the bytes of the input, requests and replies of all connections together.
     pub buffers_total_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
-    /// as much as a command, and so does a microsecond of encoding. Each front end gets a part.
+    /// as much as a command, and so does a microsecond of encoding.
     pub work_per_turn: usize,
     /// Maximum time in which a client with unread replies neither reads nor sends. A client of RESP
     /// that has logged in may pause for longer, until its memory is needed.
@@ -79,6 +82,7 @@ impl Default for ClientLimits {
         Self {
             protocol: protocol::Limits::default(),
             io_threads: 1,
+            pool_from_sockets: 16,
             connections: 10_000,
             pipeline_requests: 1024,
             output_pause_bytes: 1 << 20,

@@ -4,13 +4,16 @@
 mod allocations;
 mod closing;
 mod encrypted;
-pub mod fake;
+mod fake;
 mod fences;
 mod logins;
+mod lone_node;
+mod order;
 mod outcomes;
 mod outputs;
 mod plain_lines;
 mod serving;
-mod several;
 mod stalls;
+mod threads;
 mod waiting;
+mod whole_node;

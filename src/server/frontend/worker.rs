@@ -1,4 +1,4 @@
-//! A thread for work that would hold up the ordering thread, such as the cryptography of a
+//! A thread for work that would hold up the event loop, such as the cryptography of a
 //! handshake. Each job belongs to a connection, which is woken when the job is done.
 
 use std::collections::VecDeque;

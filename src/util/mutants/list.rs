@@ -304,8 +304,6 @@ mutants_of_replication_and! {
     AbandonedWriteWaitsOn,
     /// A value or a message takes memory for each client that gets it.
     SharedPartCountsForEach,
-    /// The replies on their way to an I/O thread don't count as buffers.
-    MailedRepliesUncounted,
     /// The input of all connections is read at once, whatever the budget holds.
     InputUnclaimed,
     /// A request takes effect before an earlier SUBSCRIBE of its connection.
@@ -334,28 +332,18 @@ mutants_of_replication_and! {
     HeldInvalidationsUnlimited,
     /// A change of the users checks only subscribers, and neither monitors nor trackers.
     PushesOutliveLogin,
-    /// A monitor gets lines from a front end that has newer users than its own.
-    MonitorAheadOfUsers,
     /// A follower shows a monitor commands before it has caught up with the changes of users.
     MonitorAheadOfLog,
     /// The target of a REDIRECT stays open when its tracker loses its permission.
     RedirectOutlivesTracker,
     /// The front end passes on the blocking command of a client that has hung up.
     BlockingAfterHangUp,
-    /// An I/O thread decodes a request although pushes from before it wait in its mailbox.
-    RequestPassesPush,
-    /// The end of a blocking command waits for the I/O thread of its client.
-    UnblockWaitsForThread,
     /// A killed client keeps its blocking command until its connection is closed.
     KilledWorkerWaitsOn,
-    /// An I/O thread hands over a note about tracking after the reply that depends on it.
-    TrackingNoteFollowsReply,
-    /// The I/O threads learn of reads without a turn only with the next turn.
-    ServedReadsUncounted,
-    /// The reads of I/O threads skip the turn however large their replies are.
-    ThreadReadsSkipBackpressure,
-    /// An I/O thread takes a pause of its process for a hang of the event loop.
-    PauseCountsAsHang,
+    /// The I/O threads write the replies of a turn while they still write its pushes.
+    ReplyPassesPush,
+    /// The requests that the I/O threads have read pass those of earlier connections.
+    PoolDecodesOutOfOrder,
     /// CONFIG SET also stores the settings that it has only read.
     ConfigSetStoresOldSettings,
     /// The router makes an attempt for a waiter whose connection ends.

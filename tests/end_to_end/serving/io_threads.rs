@@ -29,12 +29,9 @@ fn a_read_sees_the_writes_before_it_and_none_behind_it() {
 }
 
 #[test]
-fn clients_are_spread_over_the_threads_and_counted_together() {
+fn the_clients_of_all_threads_are_counted_together() {
     let cluster = Cluster::one(&["--io-threads=4"]);
     let mut clients = [(); CLIENTS].map(|()| RespClient::to(&cluster.nodes[0].address));
-    let ids = clients.each_mut().map(|client| client.ask(&["CLIENT", "ID"]).integer().unwrap());
-    // The number of a connection tells its thread.
-    assert!((0..4).all(|thread| ids.iter().any(|id| id % 4 == thread)), "{ids:?}");
     clients[0].ask(&["CONFIG", "RESETSTAT"]);
     clients.iter_mut().for_each(|client| drop(client.ask(&["GET", "missing"])));
     eventually("INFO counts all clients", || {

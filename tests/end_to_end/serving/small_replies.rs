@@ -235,18 +235,3 @@ fn the_slow_log_has_a_blocking_pop_only_if_it_has_not_waited() {
         assert_eq!(slow.matches("BLPOP").count(), 1, "{slow}");
     }
 }
-
-#[test]
-fn a_client_that_blocks_or_subscribes_causes_a_notice_only_with_io_threads() {
-    for line in ["BLPOP empty 0.01", "SUBSCRIBE news"] {
-        for (threads, expected) in [("1", false), ("2", true)] {
-            let (cluster, mut client) = one_node(&["--io-threads", threads]);
-            let has_notice = || cluster.nodes[0].http_get("/status").contains("io_threads_reorder");
-            ask(&mut client, "SET key value");
-            assert!(!has_notice());
-
-            ask(&mut client, line);
-            assert_eq!(has_notice(), expected, "{line} with {threads} threads");
-        }
-    }
-}

@@ -1,4 +1,4 @@
-//! Many clients of RESP at the real front ends of one node of a simulated cluster.
+//! Many clients of RESP at the real front end of one node of a simulated cluster.
 //!
 //! The sockets hold no copies, so that the memory of a test is that of the nodes. A client knows the
 //! size of the replies that it expects, and only counts their bytes.
@@ -11,13 +11,12 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 use raftcache::raft::NodeId;
-use raftcache::replica::group::Ticket;
 use raftcache::server::frontend::{
-    ClientLimits, Frontend, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets, Wake,
+    ClientLimits, Frontend, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
 };
 
 use crate::cluster::Cluster;
-use crate::front_end::SimulatedHost;
+use crate::front_end::run_rounds;
 
 /// The size of the replies that a socket holds for its client.
 pub const SOCKET_BYTES: usize = 256 << 10;
@@ -153,7 +152,7 @@ impl Socket for NodeEnd {
     }
 }
 
-/// The sockets of one front end. They report each change once, as epoll does.
+/// The sockets of the front end. They report each change once, as epoll does.
 #[derive(Default)]
 struct CrowdSockets {
     backlog: Arc<Mutex<VecDeque<Client>>>,
@@ -181,13 +180,9 @@ impl Sockets for CrowdSockets {
         Ok(())
     }
 
-    fn wake(&self) -> Wake {
-        Arc::new(|| ())
-    }
-
-    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>> {
         let Some(client) = self.backlog.lock().unwrap().pop_front() else { return Ok(None) };
-        let id = next_id();
+        let id = self.accepted.len() as u64 + 1;
         self.accepted.insert(id, client.clone());
         Ok(Some((id, Box::new(NodeEnd(client)))))
     }
@@ -195,30 +190,30 @@ impl Sockets for CrowdSockets {
     fn stop_listening(&mut self) {}
 }
 
-/// The clients, their front ends, and the cluster behind those.
+/// The clients, their front end, and the cluster behind it.
 pub struct Crowd {
     pub cluster: Cluster,
     pub node: NodeId,
-    frontends: Vec<Frontend<CrowdSockets>>,
+    frontend: Frontend<CrowdSockets>,
     clients: Vec<Client>,
-    /// The time of the front ends at which the cluster's time is 0.
+    /// The time of the front end at which the cluster's time is 0.
     clock_origin: Instant,
 }
 
 impl Crowd {
-    /// Starts the front ends of a node. No other client may leave a reply untaken.
+    /// Starts the front end of a node. No other client may leave a reply untaken.
     pub fn new(mut cluster: Cluster, node: NodeId, limits: &ClientLimits) -> Self {
         cluster.shared_pushes = Some(Vec::new());
-        let sockets = (0..limits.io_threads).map(|_| CrowdSockets::default()).collect();
-        let frontends = Frontend::for_each(sockets, limits, 1);
-        Self { cluster, node, frontends, clients: Vec::new(), clock_origin: Instant::now() }
+        // Even a single socket goes to the I/O threads, if there are any.
+        let limits = ClientLimits { pool_from_sockets: 1, ..limits.clone() };
+        let frontend = Frontend::new(CrowdSockets::default(), &limits, 1).unwrap();
+        Self { cluster, node, frontend, clients: Vec::new(), clock_origin: Instant::now() }
     }
 
     /// Connects a client that takes this many bytes of its replies in each millisecond.
     pub fn connect(&mut self, bytes_per_ms: usize) -> Client {
         let client = Client(Arc::new(Mutex::new(Wire { bytes_per_ms, ..Wire::default() })));
-        let frontend = &self.frontends[self.clients.len() % self.frontends.len()];
-        frontend.sockets().backlog.lock().unwrap().push_back(client.clone());
+        self.frontend.sockets.backlog.lock().unwrap().push_back(client.clone());
         self.clients.push(client.clone());
         client
     }
@@ -226,12 +221,12 @@ impl Crowd {
     pub fn run_ms(&mut self, millis: u64) {
         for _ in 0..millis {
             self.clients.iter().for_each(Client::read);
-            self.run_front_ends();
+            self.run_front_end();
             self.cluster.run_ms(1);
         }
     }
 
-    /// Lets whole seconds pass for the front ends. To save time, each is a millisecond for the cluster.
+    /// Lets whole seconds pass for the front end. To save time, each is a millisecond for the cluster.
     pub fn skip_seconds(&mut self, seconds: u64) {
         for _ in 0..seconds {
             self.clock_origin += Duration::from_millis(999);
@@ -256,44 +251,21 @@ impl Crowd {
         }
     }
 
-    /// Gives the front ends the outputs of the last turn, and their inputs to the next.
-    fn run_front_ends(&mut self) {
+    /// Gives the front end the outputs of the last turn, and its inputs to the next.
+    fn run_front_end(&mut self) {
         let cluster = &mut self.cluster;
-        let shared = Arc::clone(self.frontends[0].shared());
         let pushes = cluster.shared_pushes.replace(Vec::new()).unwrap();
-        let paused = std::mem::take(&mut cluster.held);
-        let claims = std::mem::take(&mut cluster.claims);
-        let mut replies = std::mem::take(&mut cluster.replies);
+        let mut outputs = Vec::from_iter(pushes.into_iter().map(Output::Push));
+        outputs.extend(cluster.held.drain(..).map(|(_, ticket)| Output::Paused(ticket)));
+        outputs.extend(cluster.claims.drain(..).map(Output::Claim));
+        let replies = std::mem::take(&mut cluster.replies).into_iter();
+        outputs
+            .push(Output::Replies(replies.map(|((_, ticket), reply)| (ticket, reply)).collect()));
 
         let now = cluster.now();
         let instant = self.clock_origin + Duration::from_millis(cluster.now_ms);
         let node = cluster.nodes.get_mut(&self.node).unwrap();
-        shared.note_claimed(node.router.claimed_bytes());
-        let host = &mut SimulatedHost { router: &mut node.router, now, instant };
-        for (position, frontend) in self.frontends.iter_mut().enumerate() {
-            let is_own = |ticket: &Ticket| {
-                let is_catch_up = ticket.connection == Ticket::CATCH_UP;
-                let connection = if is_catch_up { ticket.number } else { ticket.connection };
-                shared.front_end_of(connection) == position
-            };
-            let own_pauses = paused.iter().map(|&(_, ticket)| ticket).filter(is_own);
-            let own_replies = replies.extract_if(.., |(_, ticket), _| is_own(ticket));
-
-            let mut outputs = Vec::from_iter(pushes.iter().cloned().map(Output::Push));
-            outputs.extend(own_pauses.map(Output::Paused));
-            let own_claims = claims.iter().filter(|claim| is_own(&claim.ticket));
-            outputs.extend(own_claims.copied().map(Output::Claim));
-            outputs.push(Output::Replies(own_replies.map(|(key, reply)| (key.1, reply)).collect()));
-            frontend.renew_budget();
-            frontend.wait(Duration::ZERO, host).unwrap();
-            frontend.deliver(outputs, host);
-            while frontend.needs_round() {
-                frontend.deliver([], host);
-            }
-        }
-
-        for frontend in &mut self.frontends {
-            frontend.take_inputs(&mut node.inbox);
-        }
+        run_rounds(&mut self.frontend, outputs, &mut node.router, now, instant);
+        self.frontend.take_inputs(&mut node.inbox);
     }
 }

@@ -214,6 +214,7 @@ impl Node {
         let mut command = self.command();
         command.envs(variables.iter().copied());
         command.env("CACHED_EXIT_WITH_STDIN", "1").env("CACHED_IO_THREADS", self.io_threads());
+        command.env("RAFTCACHE_POOL_ALWAYS", "1");
         command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(log);
         os::make_stoppable(&mut command);
 

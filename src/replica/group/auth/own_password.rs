@@ -1,6 +1,6 @@
 //! The password that a node is started with.
 //!
-//! This applies the rule of [`requirepass`] to a running node: it says which users the front ends get,
+//! This applies the rule of [`requirepass`] to a running node: it says which users the front end gets,
 //! keeps the record of passwords, and names the change that the cluster lacks. Only a node that is
 //! started like Redis has that record. It enters as configuration, and leaves as an effect.
 //!
@@ -43,7 +43,7 @@ pub struct OwnPassword {
     was_alone: Option<bool>,
     /// The edits that would give the cluster this password.
     edits: Vec<Edit>,
-    /// The users for the front ends, if those differ from the cluster's.
+    /// The users for the front end, if those differ from the cluster's.
     local_users: Option<Arc<Users>>,
     /// The record as it last left this node's group.
     record: SeenPasswords,
@@ -188,7 +188,7 @@ impl OwnPassword {
         self.edits.first().filter(|_| self.is_caught_up())
     }
 
-    /// The users for the front ends, if those differ from the cluster's.
+    /// The users for the front end, if those differ from the cluster's.
     pub fn local_users(&self) -> Option<&Arc<Users>> {
         self.local_users.as_ref()
     }

@@ -9,7 +9,7 @@
 //!
 //! | account | what it holds | its owner |
 //! |---|---|---|
-//! | the budget for buffers | all input, requests and replies of this node's clients | the front ends |
+//! | the budget for buffers | all input, requests and replies of this node's clients | the front end |
 //! | this node's [share](super::share) of the leader's pending writes | the requests that have begun | the router |
 //! | a share for tunnels | the requests that are at other shards | the sharding layer |
 
@@ -38,7 +38,7 @@ pub fn most_bytes(held_bytes: usize, free_bytes: usize) -> usize {
     (held_bytes + free_bytes) / 2
 }
 
-/// The front ends' measurement of the budget for buffers.
+/// The front end's measurement of the budget for buffers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ClientBuffers {

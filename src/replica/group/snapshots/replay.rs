@@ -3,7 +3,7 @@
 //! The size of the journal says little about the second part. An entry of a hundred bytes can
 //! combine millions of rows. So a node adds up the time of the entries that it applies. A job on the
 //! worker thread is timed, because it lasts from one turn to another. The clock stands still within
-//! a turn, so the work of the ordering thread is estimated from what the state machine has counted.
+//! a turn, so the work of the event loop is estimated from what the state machine has counted.
 //!
 //! A snapshot is due once those entries have taken 2 s more than loading would. That also holds while a
 //! node replays its journal, so a start takes time in proportion to the data, whatever the commands were.

@@ -75,7 +75,7 @@ impl Audiences {
 }
 
 impl<'a> Delivery<'a> {
-    /// Adds a message. Returns the steps of work that it causes here and in the front ends.
+    /// Adds a message. Returns the steps of work that it causes here and in the front end.
     pub fn add(&mut self, channel: &[u8], payload: &[u8], is_shard: bool) -> usize {
         let mut body = Body::new(channel, payload);
         // Patterns don't apply to shard channels.

@@ -137,7 +137,7 @@ impl Default for OlderWrites {
 #[derive(Debug, Default)]
 pub struct Totals {
     pub share: Share,
-    /// The last measurement of the front ends.
+    /// The last measurement of the front end.
     pub buffers: ClientBuffers,
     /// The memory that the router has claimed for replies.
     pub claimed_bytes: usize,

@@ -31,7 +31,7 @@ use crate::request::shards::moved::{cluster_address, first_slot};
 use crate::request::{Category, Request};
 
 /// After a MOVED, a connection is redirected for this long even if the leader is lost. Otherwise the
-/// requests that are on their way from the client or its I/O thread would overtake the redirected one.
+/// requests that are on their way from the client would overtake the redirected one.
 const REDIRECTION_SPAN: Duration = Duration::from_millis(50);
 
 /// The address to which a connection was last redirected, and the time until which that holds.

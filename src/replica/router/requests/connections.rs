@@ -317,7 +317,7 @@ impl Connections {
         self.changed.insert(next.connection);
     }
 
-    /// Ends a turn. Returns the pauses that the front ends have to be told about.
+    /// Ends a turn. Returns the pauses that the front end has to be told about.
     pub fn end_turn(&mut self, group: &Group) -> Vec<Ticket> {
         let mut pauses = Vec::new();
         while let Some(id) = self.changed.pop_first() {

@@ -32,11 +32,11 @@ struct OpenClaim {
     is_granted: bool,
 }
 
-/// The claims for replies that the front ends have to grant. A connection has at most one.
+/// The claims for replies that the front end has to grant. A connection has at most one.
 #[derive(Debug, Default)]
 pub struct Claims {
     open: BTreeMap<u64, OpenClaim>,
-    /// The claims and their ends that the front ends have yet to be told.
+    /// The claims and their ends that the front end has yet to be told.
     pub news: Vec<Claim>,
 }
 

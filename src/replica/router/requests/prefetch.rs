@@ -47,7 +47,7 @@ impl Prefetch {
 
 /// The database and the name of the key that an input reads first.
 #[inline]
-pub(crate) fn key_of_read(input: &Input) -> Option<(u8, &[u8])> {
+fn key_of_read(input: &Input) -> Option<(u8, &[u8])> {
     let Input::Request { request, .. } = input else { return None };
     let batch = batch_of(request).filter(|batch| batch.has_script() || !batch.is_write())?;
     batch.commands.first()?.expected_key()

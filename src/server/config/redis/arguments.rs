@@ -52,7 +52,7 @@ impl Arguments {
         // The number of the first argument that is neither a known flag nor the value of one.
         let mut first_unknown = None;
         while !rest.is_empty() {
-            // Both programs have `--io-threads`, but only ours gives up promises. So it needs our name.
+            // Both programs have `--io-threads`, but a number for Redis may not suit a node.
             let is_ours = |directive: &Directive| !has_name && directive.setting == "io-threads";
             let count = match redis_flag(rest)?.filter(|(directive, _)| !is_ours(directive)) {
                 Some((directive, count)) => {

@@ -143,8 +143,7 @@ pub const TABLE: &[SettingGroup] = &[
     row(
         "io-threads",
         Noted(&["1"]),
-        "I/O threads keep no order between connections here; if you can do without it, set \
-         `CACHED_IO_THREADS`",
+        "if the node has free cores for I/O threads, set `CACHED_IO_THREADS`",
     ),
     row("daemonize", Noted(&["no"]), "the node stays in the foreground"),
     row("pidfile", Noted(&[""]), "a node writes no pid file, and stays in the foreground"),

@@ -33,9 +33,6 @@ const EDIT_INTERVAL: Duration = Duration::from_millis(20);
 #[derive(Default)]
 pub struct Logins {
     users: Arc<Users>,
-    /// Number of changes of the users so far. All front ends get the same changes, but not at the
-    /// same moment.
-    pub changes: u64,
     /// The thread that hashes passwords.
     pub worker: Worker,
     /// Makes a tag of a password, with a random key.
@@ -60,7 +57,6 @@ impl Logins {
 
     pub fn set_users(&mut self, users: Arc<Users>) {
         self.users = users;
-        self.changes += 1;
         self.proved.clear();
     }
 }

@@ -5,13 +5,11 @@
 //! change. The target of a REDIRECT gets the invalidations of its tracker, and so depends on the
 //! permissions of that tracker too.
 
-use std::collections::BTreeMap;
-
 use crate::acl::{User, Users};
 use crate::protocol::Codec;
 use crate::protocol::resp::find_declaration;
 use crate::server::frontend::client::Client;
-use crate::server::frontend::context::ConnectionContext;
+use crate::server::frontend::common::Common;
 
 /// The users before and after a change.
 #[derive(Clone, Copy)]
@@ -49,39 +47,20 @@ impl<'a> UsersUpdate<'a> {
 
     /// Closes the targets of REDIRECT whose tracker has lost its permission, or whose own login has
     /// ended.
-    ///
-    /// A target may belong to another front end than its tracker. Each front end does this for the
-    /// whole node, before it adopts the new users. So the first front end that learns of the change
-    /// closes the target, before a later invalidation can reach it.
-    pub fn close_targets(self, cx: &mut ConnectionContext) {
-        let own_changes = cx.common.logins.changes;
-
-        // Each target has a flag that says whether one of its trackers has lost its permission.
-        let mut targets = BTreeMap::<u64, bool>::new();
-        cx.visit_all(|common| {
-            // A front end that is ahead has done the same for this change.
-            if common.logins.changes > own_changes {
-                return;
+    pub fn close_targets(self, common: &mut Common) {
+        let mut closed = Vec::new();
+        for tracker in common.clients.values() {
+            if let Some(id @ 1..) = tracker.description.redirect
+                && let Some(target) = common.clients.get(&id)
+                && (self.revokes_tracking(tracker) || self.user_of(target).is_none())
+            {
+                closed.push(id);
             }
-            for client in common.clients.values() {
-                if let Some(target @ 1..) = client.description.redirect {
-                    *targets.entry(target).or_default() |= self.revokes_tracking(client);
-                }
-            }
-        });
-        if targets.is_empty() {
-            return;
         }
 
-        cx.visit_all(|common| {
-            for (&id, &is_revoked) in &targets {
-                let Some(target) = common.clients.get(&id) else { continue };
-                let is_ahead = common.logins.changes > own_changes;
-                if is_revoked || (!is_ahead && self.user_of(target).is_none()) {
-                    common.kill(id);
-                }
-            }
-        });
+        for id in closed {
+            common.kill(id);
+        }
     }
 }
 

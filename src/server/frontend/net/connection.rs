@@ -13,6 +13,7 @@
 
 mod memory;
 mod timeouts;
+mod transfers;
 
 use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
@@ -22,31 +23,14 @@ use bytes::Buf;
 use self::memory::Memory;
 pub(super) use self::memory::STALL_TIME;
 use self::timeouts::Waits;
+pub use self::transfers::Transfer;
 use super::encryption::Encryption;
-use super::sockets::{Readiness, Socket, is_still_readable, unless_blocked};
+use super::sockets::{Readiness, Socket};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
 use crate::request::tracking::Note;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
-
-/// Bytes that are read from one client before the next client is served.
-const READ_CHUNK_BYTES: usize = 256 << 10;
-
-/// Bytes that are written to one client before the next client is served. Each further write of a
-/// large value takes a round of its own, and wakes the client once more.
-const WRITE_CHUNK_BYTES: usize = 1 << 20;
-
-/// Bytes that are read at a time while a request with a long list arrives. Parsing and packing
-/// them takes several times as long as reading them, and almost three times as much new memory.
-const PACKING_CHUNK_BYTES: usize = READ_CHUNK_BYTES / 16;
-
-/// The size that a request announces reserves at most this many times the bytes that have arrived.
-const MAX_GROWTH: usize = 64;
-
-/// Maximum number of bytes that are discarded. The largest request has 32 MiB. A client may send as
-/// much again, if it looks for a reply only after it has sent a file that is too large.
-const MAX_DISCARDED_BYTES: usize = 64 << 20;
 
 /// Maximum time from the first byte of a client until it is clear which protocol it speaks. This
 /// includes a TLS handshake. A client that sends nothing has no such limit.
@@ -104,9 +88,10 @@ pub struct Connection {
     pub is_deferred: bool,
     /// Whether a pushed message has put the connection into the next round already.
     pub is_woken_by_push: bool,
-    /// Whether its input may be younger than outputs that only the next round gets. Without the wait
-    /// for these, a PING after an acknowledged write could pass that write's message.
-    awaits_notices: bool,
+    /// Whether the pool has read the socket ahead of the connection's next turn in a round.
+    was_read_early: bool,
+    /// Whether the pool has to write to the socket at the end of the round.
+    pub is_send_granted: bool,
     /// The time of the connection's entry in the list of timers.
     pub timer: Option<Instant>,
     memory: Memory,
@@ -163,7 +148,8 @@ impl Connection {
             has_ended: false,
             is_deferred: false,
             is_woken_by_push: false,
-            awaits_notices: false,
+            was_read_early: false,
+            is_send_granted: false,
             timer: None,
             memory: Memory::default(),
             is_input_over: false,
@@ -212,7 +198,8 @@ impl Connection {
 
         self.write(cx)?;
         self.decode(cx);
-        if self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
+        let was_read = std::mem::take(&mut self.was_read_early);
+        if !was_read && self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
             self.read(cx)?;
         }
         if self.ready.has_hung_up {
@@ -224,7 +211,10 @@ impl Connection {
     /// The second half of a round: writes, and checks the limits. Returns the time at which the
     /// connection needs another round even if nothing happens. Fails if a timeout has expired.
     pub fn end_round(&mut self, cx: &mut ConnectionContext) -> io::Result<Option<Instant>> {
-        self.write(cx)?;
+        // The pool has just written.
+        if !cx.uses_pool {
+            self.write(cx)?;
+        }
 
         // Only a write shows that the socket is still full. A jam lifts the limit on unread replies,
         // so it has to be known before paused requests are resumed.
@@ -252,7 +242,6 @@ impl Connection {
 
         self.count_buffers(cx);
         self.settle_memory(cx);
-        self.awaits_notices = false;
 
         // These come last, because each step above can change what the connection waits for.
         let close = self.close_deadline(cx);
@@ -330,14 +319,6 @@ impl Connection {
         }
     }
 
-    /// Handles a failed call on the socket. That ends only the replies.
-    #[cold]
-    fn give_up_replies(&mut self, error: &io::Error, cx: &ConnectionContext) {
-        log::debug!("lost the socket of {cx}: {error}");
-        self.note_readiness(Readiness { has_failed: true, ..Readiness::default() });
-        self.pipeline.lose_client(cx);
-    }
-
     /// Whether another round would make progress, given a budget.
     pub fn has_work(&self, cx: &ConnectionContext) -> bool {
         (self.ready.is_writable && self.has_unsent())
@@ -365,7 +346,7 @@ impl Connection {
     /// behind it, and an element would be popped for nobody. Such input may stay for ever, so it leaves
     /// half of the budget to others.
     fn looks_for_hang_up(&self, cx: &ConnectionContext) -> bool {
-        let budget = &cx.shared.budget;
+        let budget = &cx.common.buffers;
         let has_room = || self.pipeline.is_closing || budget.free_bytes() > budget.total_bytes / 2;
         self.pipeline.is_blocked() && has_room()
     }
@@ -475,109 +456,8 @@ impl Connection {
         Ok(())
     }
 
-    /// Makes room in the input buffer, and returns the number of bytes that the next read may take.
-    #[inline]
-    fn reserve_input(&mut self) -> usize {
-        let input = &mut self.pipeline.input;
-        // Waiting requests share the buffer. If each of them had a new one, they would keep far more
-        // memory than is counted for them.
-        let fills_shared_buffer = input.is_empty()
-            && input.capacity() >= BUFFER_BYTES / 4
-            && !input.try_reclaim(BUFFER_BYTES);
-        if input.capacity() - input.len() < BUFFER_BYTES && !fills_shared_buffer {
-            // A buffer that grows may be copied, so it grows in large steps.
-            let claimed = self.memory.input_claim_bytes.min(MAX_GROWTH * input.len());
-            let missing = claimed.saturating_sub(input.len());
-            input.reserve((missing + BUFFER_BYTES).max(input.len() / 2));
-        }
-
-        let is_long_list = input.len() >= BUFFER_BYTES
-            && self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
-        let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { READ_CHUNK_BYTES };
-        (input.capacity() - input.len()).min(chunk_bytes)
-    }
-
-    /// Reads from the socket once. Returns whether there may be new requests to decode.
-    fn receive(&mut self, cx: &mut ConnectionContext) -> io::Result<bool> {
-        let Some(most_bytes) = self.claim_input(cx) else { return Ok(false) };
-        let room = self.reserve_input().min(most_bytes);
-        let input = &mut self.pipeline.input;
-        // The count is `None` if nothing has arrived, and 0 at the end of the input.
-        let count = match &self.tls {
-            Some(tls) if tls.has_client_closed() => Some(0),
-            _ => unless_blocked(self.socket.receive(input, room)).unwrap_or_else(|error| {
-                self.give_up_replies(&error, cx);
-                None
-            }),
-        };
-        // A socket that has failed may still have bytes, but gets no more.
-        let count = if self.ready.has_failed { count.or(Some(0)) } else { count };
-        self.ready.is_readable = is_still_readable(count, room, self.ready.has_hung_up);
-        let Some(count) = count else {
-            self.found_silent_at = Some(cx.now);
-            return Ok(false);
-        };
-
-        cx.spend_bytes(count);
-        cx.common.info.received_bytes += count as u64;
-        let now = cx.read_clock();
-        let client = cx.client();
-        client.last_active_at = now;
-        client.traffic.received_bytes += count as u64;
-        // An earlier catch-up doesn't cover the requests that have just arrived.
-        client.gate.is_caught_up = None;
-        self.awaits_notices = cx.host.has_notices();
-
-        if count == 0 {
-            self.is_input_over = true;
-            return Ok(false);
-        }
-        self.check_unread_request(cx)?;
-        self.take_received(count, cx)?;
-        Ok(!self.pipeline.is_closing)
-    }
-
-    /// Makes the last `count` bytes of the input ready for decoding, or discards the input.
-    #[inline]
-    fn take_received(&mut self, count: usize, cx: &ConnectionContext) -> io::Result<()> {
-        if let Some(lingering) = &mut self.lingering {
-            self.pipeline.input.clear();
-            lingering.discarded_bytes += count;
-            self.is_input_over = lingering.discarded_bytes >= MAX_DISCARDED_BYTES;
-            self.waits.input = None;
-            return Ok(());
-        }
-        // No more requests will run. The input is still read and discarded, because the client may
-        // read its replies only after it has sent its whole pipeline.
-        if self.pipeline.is_closing {
-            self.pipeline.input.clear();
-            return Ok(());
-        }
-
-        self.pipeline.note_arrival(count);
-        if let Some(tls) = &mut self.tls {
-            let uses_tls = tls.receive(&mut self.pipeline, count, cx)?;
-            if uses_tls {
-                self.note_tls_end();
-            } else {
-                self.tls = None;
-            }
-        }
-        self.pipeline.has_requests = !self.pipeline.input.is_empty();
-
-        // A client that still sends is neither a slow reader nor idle, so these timeouts start
-        // again.
-        self.waits.output = None;
-        self.waits.idle = None;
-        // Until the protocol is known, the timeout counts from the first byte.
-        if self.pipeline.codec.is_some() {
-            self.waits.input = None;
-        }
-        Ok(())
-    }
-
     fn decode(&mut self, cx: &mut ConnectionContext) {
-        if !self.pipeline.has_work() || self.awaits_notices {
+        if !self.pipeline.has_work() {
             return;
         }
         let had_request = self.pipeline.decode(cx);
@@ -593,56 +473,6 @@ impl Connection {
         if self.waits.login.is_some() && is_http && !cx.client().gate.was_refused {
             self.waits.login = None;
         }
-    }
-
-    /// Encodes and writes replies, as far as the socket and the budget allow.
-    fn write(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
-        // The router has to learn of this before the retry of a client that has all its replies.
-        if self.pipeline.fence.is_up() {
-            self.lift_fence_if_due(cx)?;
-        }
-        if !self.has_unsent() || !cx.has_budget() {
-            return Ok(());
-        }
-
-        self.pipeline.encode(cx);
-        if let Some(tls) = &mut self.tls {
-            tls.encrypt(&mut self.pipeline.output)?;
-            self.pipeline.output.free_if_larger(BUFFER_BYTES);
-        }
-        self.send(cx);
-        Ok(())
-    }
-
-    /// Writes to the socket once, if there are bytes that are ready for it.
-    #[inline]
-    fn send(&mut self, cx: &mut ConnectionContext) {
-        let output = match &mut self.tls {
-            Some(tls) => &mut tls.output,
-            None => &mut self.pipeline.output,
-        };
-
-        if self.ready.has_failed {
-            // The replies can't reach the client any more, so they are discarded.
-            output.advance(output.remaining());
-            self.waits.output = None;
-        } else if self.ready.is_writable && output.has_remaining() {
-            let count = match unless_blocked(output.send(&mut *self.socket, WRITE_CHUNK_BYTES)) {
-                Ok(Some(count)) => count,
-                Ok(None) => {
-                    self.ready.is_writable = false;
-                    self.waits.room.get_or_insert(cx.now);
-                    return;
-                }
-                Err(error) => return self.give_up_replies(&error, cx),
-            };
-            self.waits.room = None;
-            cx.spend_bytes(count);
-            cx.common.info.sent_bytes += count as u64;
-            cx.client().traffic.sent_bytes += count as u64;
-            self.waits.output = None;
-        }
-        output.free_if_larger(BUFFER_BYTES);
     }
 }
 

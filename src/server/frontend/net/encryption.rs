@@ -12,10 +12,10 @@
 //! the result before the first byte of a request.
 
 use std::io;
-use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Buf;
+use bytes::{Buf, BytesMut};
 use rustls::ServerConnection;
 
 use super::output::OutputQueue;
@@ -27,7 +27,7 @@ use crate::server::frontend::worker::{Job, Priority, Worker};
 use crate::tls::{ClientRefusal, FIRST_BYTE, Session, Tls};
 
 /// Bytes of replies that are encrypted at a time.
-const PIECE_BYTES: usize = 128 << 10;
+pub const PIECE_BYTES: usize = 128 << 10;
 
 /// Minimum time between two warnings about refused clients.
 const WARNING_INTERVAL: Duration = Duration::from_secs(1);
@@ -50,12 +50,11 @@ pub struct HandshakeProgress {
 pub struct Acceptor {
     tls: Arc<Tls>,
     worker: Worker,
-    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Acceptor {
     pub fn new(tls: Arc<Tls>, worker: Worker) -> Self {
-        Self { tls, worker, warned_at: Mutex::default() }
+        Self { tls, worker }
     }
 
     pub fn begin(&self) -> io::Result<Session> {
@@ -74,16 +73,22 @@ impl Acceptor {
             HandshakeProgress { session, data, refusal }
         })
     }
+}
 
-    fn log_refusal(&self, reason: &str, cx: &ConnectionContext) {
-        let mut warned_at = self.warned_at.lock().expect("only one thread takes this lock");
-        let mut level = log::Level::Debug;
-        if warned_at.is_none_or(|at| at + WARNING_INTERVAL <= cx.now) {
-            *warned_at = Some(cx.now);
-            level = log::Level::Warn;
-        }
-        log::log!(level, "TLS with {cx} failed: {reason}");
+/// Removes the last `count` bytes of the input. The input keeps its memory for their data.
+fn take_last(input: &mut BytesMut, count: usize) -> Vec<u8> {
+    let last = input[input.len() - count..].to_vec();
+    input.truncate(input.len() - count);
+    last
+}
+
+fn log_refusal(reason: &str, cx: &mut ConnectionContext) {
+    let mut level = log::Level::Debug;
+    if cx.common.tls_warned_at.is_none_or(|at| at + WARNING_INTERVAL <= cx.now) {
+        cx.common.tls_warned_at = Some(cx.now);
+        level = log::Level::Warn;
     }
+    log::log!(level, "TLS with {cx} failed: {reason}");
 }
 
 enum EncryptionState {
@@ -118,17 +123,34 @@ impl Encryption {
         })
     }
 
-    /// Decrypts the last `count` bytes of the input, or gives them to the worker during the
-    /// handshake. Returns false if the client doesn't use TLS. With `--tls=only`, it then also
-    /// queues a refusal.
-    pub fn receive(
+    /// The session, once its handshake is complete.
+    fn established(&mut self) -> Option<&mut Session> {
+        match &mut self.state {
+            EncryptionState::Open(session) if !session.is_handshaking() => Some(session),
+            _ => None,
+        }
+    }
+
+    /// Replaces the last `count` bytes of the input by their data, if the handshake is complete.
+    pub fn decrypt(&mut self, input: &mut BytesMut, count: usize) -> io::Result<()> {
+        let Some(session) = self.established() else { return Ok(()) };
+        session.decrypt(&take_last(input, count), input)
+    }
+
+    /// Gives the last `count` bytes of the input to the worker, unless the handshake is complete.
+    /// Returns false if the client doesn't use TLS. With `--tls=only`, it then also queues a refusal.
+    pub fn continue_handshake(
         &mut self,
         pipeline: &mut Pipeline,
         count: usize,
-        cx: &ConnectionContext,
+        cx: &mut ConnectionContext,
     ) -> io::Result<bool> {
+        if self.established().is_some() {
+            return Ok(true);
+        }
+
         let input = &mut pipeline.input;
-        let mut session = match std::mem::replace(&mut self.state, EncryptionState::Closed) {
+        let session = match std::mem::replace(&mut self.state, EncryptionState::Closed) {
             EncryptionState::Open(session) => session,
             EncryptionState::Unknown if input.starts_with(&[FIRST_BYTE]) => {
                 self.acceptor.begin()?
@@ -136,7 +158,7 @@ impl Encryption {
             EncryptionState::Unknown => {
                 // A joining node may always ask for the address of the peer port without TLS.
                 if self.acceptor.tls.is_only() && !input.starts_with(JOIN_QUESTION.as_bytes()) {
-                    self.acceptor.log_refusal("it doesn't use TLS, but --tls=only is set", cx);
+                    log_refusal("it doesn't use TLS, but --tls=only is set", cx);
                     pipeline.output.buffer = refusal(&std::mem::take(input), 400, ONLY_TLS);
                     pipeline.is_closing = true;
                 }
@@ -147,21 +169,10 @@ impl Encryption {
             }
         };
 
-        let received = input[input.len() - count..].to_vec();
-        input.truncate(input.len() - count);
-        if !session.is_handshaking() {
-            let result = session.decrypt(&received, input);
-            self.state = EncryptionState::Open(session);
-            return result.map(|()| true);
-        }
-
         self.handshake_bytes += count;
         self.awaits_answer = !session.has_answered_hello();
-        let Some(job) = self.acceptor.submit(cx.id, session, received) else {
-            self.acceptor.log_refusal(
-                "too many handshakes are queued; clients should use connection pools",
-                cx,
-            );
+        let Some(job) = self.acceptor.submit(cx.id, session, take_last(input, count)) else {
+            log_refusal("too many handshakes are queued; clients should use connection pools", cx);
             return Err(io::ErrorKind::ResourceBusy.into());
         };
         self.state = EncryptionState::AtWorker(job);
@@ -170,7 +181,11 @@ impl Encryption {
     }
 
     /// Continues the handshake, if the worker has finished a step of it.
-    pub fn resume(&mut self, pipeline: &mut Pipeline, cx: &ConnectionContext) -> io::Result<()> {
+    pub fn resume(
+        &mut self,
+        pipeline: &mut Pipeline,
+        cx: &mut ConnectionContext,
+    ) -> io::Result<()> {
         let EncryptionState::AtWorker(job) = &mut self.state else { return Ok(()) };
         let Some(HandshakeProgress { mut session, data, refusal }) = job.take() else {
             // A client that has given up can't finish its handshake. Closing cancels the step.
@@ -180,7 +195,7 @@ impl Encryption {
 
         // A missing certificate is no failure yet, because a probe of `/health` has none.
         if let Some(refusal @ ClientRefusal::BadCertificate(_)) = &refusal {
-            self.acceptor.log_refusal(&refusal.to_string(), cx);
+            log_refusal(&refusal.to_string(), cx);
         }
         pipeline.certificate_refusal = refusal;
 
@@ -196,7 +211,7 @@ impl Encryption {
                 self.state = EncryptionState::Open(session);
             }
             Err(error) => {
-                self.acceptor.log_refusal(&error.to_string(), cx);
+                log_refusal(&error.to_string(), cx);
                 self.state = EncryptionState::Closed;
                 pipeline.is_closing = true;
             }

@@ -21,8 +21,7 @@ pub const REFUSAL_WAIT: Duration = Duration::from_millis(100);
 /// How long a client beyond the limit has to show its protocol, if it has begun a TLS handshake.
 pub const TLS_REFUSAL_WAIT: Duration = Duration::from_secs(3);
 
-/// Maximum number of such clients at all front ends. They use the file descriptors that remain
-/// beyond the limit on clients.
+/// Maximum number of such clients. They use the file descriptors that remain beyond the limit on clients.
 const MAX_WAITING: usize = 64;
 
 /// The bytes that are read of such a client. Unread ones would make the system reset the connection.
@@ -34,9 +33,9 @@ pub struct ExcessClients(VecDeque<Excess>);
 
 impl ExcessClients {
     /// Adds a client that was just accepted.
-    pub fn add(&mut self, id: u64, socket: Box<dyn Socket>, now: Instant, front_ends: usize) {
+    pub fn add(&mut self, id: u64, socket: Box<dyn Socket>, now: Instant) {
         self.0.push_back(Excess { id, socket, accepted_at: now, session: None, step: None });
-        if self.0.len() > MAX_WAITING.div_ceil(front_ends) {
+        if self.0.len() > MAX_WAITING {
             self.end_wait_of(0);
         }
     }

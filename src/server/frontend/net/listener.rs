@@ -1,8 +1,7 @@
-//! A thread that accepts clients, and closes the sockets of those that have left. It gives each
-//! client to the front end that has the fewest.
+//! A thread that accepts clients, and closes the sockets of those that have left.
 //!
-//! Opening and closing a socket costs the system as much as several requests. On the ordering
-//! thread, clients that connect for each request would therefore delay all others.
+//! Opening and closing a socket costs the system as much as several requests. On the thread of the
+//! event loop, clients that connect for each request would therefore delay all others.
 
 use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpListener as StdListener};
@@ -43,8 +42,6 @@ pub struct Accepted {
     /// Whether the client has closed its side, so that closing this one isn't urgent.
     pub has_left: bool,
     closing: Closing,
-    /// Each socket of a front end holds a clone, so the references count them.
-    front_end: Arc<()>,
 }
 
 impl Accepted {
@@ -61,7 +58,7 @@ impl Accepted {
         let addresses = (client, stream.local_addr()?);
         let stream = Some(stream);
         let closing = Arc::clone(closing);
-        Ok(Self { stream, addresses, has_left: false, closing, front_end: Arc::default() })
+        Ok(Self { stream, addresses, has_left: false, closing })
     }
 
     pub fn stream(&mut self) -> &mut TcpStream {
@@ -80,12 +77,11 @@ impl Drop for Accepted {
     }
 }
 
-/// The new clients of one front end. Dropping the listeners of all front ends closes the listening
-/// sockets.
+/// The new clients. Dropping this closes the listening sockets.
 pub struct Listener {
     /// The queue is dropped first, because the thread may wait for room in it.
     accepted: Receiver<Accepted>,
-    _thread: Arc<Thread>,
+    _thread: Thread,
 }
 
 struct Thread {
@@ -94,13 +90,12 @@ struct Thread {
 }
 
 impl Listener {
-    /// Starts a thread that calls `prepare` once. Each front end has one of `wakes`, which is
-    /// called for each of its clients.
+    /// Starts a thread that calls `prepare` once, and `wake` for each client.
     pub fn start(
         listeners: Vec<StdListener>,
         prepare: fn(),
-        wakes: Vec<impl Fn() + Send + 'static>,
-    ) -> io::Result<Vec<Self>> {
+        wake: impl Fn() + Send + 'static,
+    ) -> io::Result<Self> {
         let poll = Poll::new()?;
         let mut listeners: Vec<_> = listeners.into_iter().map(TcpListener::from_std).collect();
         for listener in &mut listeners {
@@ -108,18 +103,10 @@ impl Listener {
         }
         let stop = Waker::new(poll.registry(), STOP)?;
 
-        let (queues, receivers): (Vec<_>, Vec<_>) =
-            wakes.iter().map(|_| sync_channel(MAX_QUEUED.div_ceil(wakes.len()))).unzip();
-        // Each socket holds a clone of its front end's counter, so the references count the
-        // clients.
-        let counters: Vec<Arc<()>> = wakes.iter().map(|_| Arc::default()).collect();
-        let hand_over = move |mut client: Accepted| {
-            let fewest = (0..counters.len()).min_by_key(|&at| Arc::strong_count(&counters[at]));
-            let at = fewest.expect("there is a front end");
-            client.front_end = Arc::clone(&counters[at]);
-            let sent = queues[at].send(client);
-            if sent.is_ok() {
-                wakes[at]();
+        let (queue, accepted) = sync_channel(MAX_QUEUED);
+        let hand_over = move |client: Accepted| {
+            if queue.send(client).is_ok() {
+                wake();
             }
         };
 
@@ -127,9 +114,7 @@ impl Listener {
             prepare();
             run(poll, &listeners, hand_over);
         })?;
-        let thread = Arc::new(Thread { handle: Some(handle), stop });
-        let listener_of = |accepted| Self { accepted, _thread: Arc::clone(&thread) };
-        Ok(receivers.into_iter().map(listener_of).collect())
+        Ok(Self { accepted, _thread: Thread { handle: Some(handle), stop } })
     }
 
     /// Takes the next client.
@@ -214,8 +199,8 @@ mod tests {
         let (wake, woken) = channel();
         socket.set_nonblocking(true).unwrap();
         let address = socket.local_addr().unwrap();
-        let wakes = vec![move || wake.send(()).unwrap()];
-        let listener = Listener::start(vec![socket], || (), wakes).unwrap().remove(0);
+        let wake = move || wake.send(()).unwrap();
+        let listener = Listener::start(vec![socket], || (), wake).unwrap();
         let connect =
             || [(); 3 * MAX_QUEUED].map(|()| std::net::TcpStream::connect(address).unwrap());
 

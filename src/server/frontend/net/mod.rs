@@ -12,6 +12,7 @@
 //! | [`encryption`] | recognises TLS, decrypts requests and encrypts replies |
 //! | [`excess`] | keeps clients beyond the limit until they can be refused |
 //! | [`connection`] | reads and writes one socket, and enforces timeouts and limits on memory |
+//! | [`pool`] | reads and writes many sockets at once, on further threads |
 //! | [`rounds`] | serves the connections in order, and limits their buffers together |
 
 pub mod connection;
@@ -19,6 +20,7 @@ pub mod encryption;
 pub mod excess;
 pub mod listener;
 pub mod output;
+pub mod pool;
 pub mod refusal;
 pub mod rounds;
 pub mod sockets;

@@ -1,6 +1,7 @@
 //! The open connections, and the order in which a round serves them.
 
 mod memory_waits;
+mod pooled;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -10,6 +11,7 @@ use std::time::Instant;
 #[cfg(test)]
 pub use self::memory_waits::OVERFLOW_TIMEOUT;
 use super::connection::{Connection, Ended, earlier};
+use super::pool::SocketPool;
 use crate::acl::Users;
 use crate::commands::state::Port;
 use crate::protocol::Protocol;
@@ -17,11 +19,11 @@ use crate::protocol::node_context::NodeContext;
 use crate::replica::group::requests::account::ALWAYS_BYTES;
 use crate::replica::group::{Claim, Input, SharedPush, Ticket};
 use crate::request::Reply;
+use crate::server::frontend::common::{ByConnection, Common};
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::logins::revocation::UsersUpdate;
 use crate::server::frontend::pipeline::codecs::port_of;
 use crate::server::frontend::pipeline::replies::SlotReply;
-use crate::server::frontend::thread_state::{ByConnection, Common};
 
 /// Maximum number of sockets that are closed in one round.
 pub const CLOSES_PER_ROUND: usize = 128;
@@ -53,6 +55,11 @@ pub struct Connections {
 }
 
 impl Connections {
+    /// The number of sockets that aren't closed yet.
+    pub fn count(&self) -> usize {
+        self.open.len() + self.ended.len()
+    }
+
     /// Whether a socket has to be closed, or a deferred connection could continue.
     pub fn have_work(&self, has_budget: bool) -> bool {
         (has_budget && !self.deferred.is_empty()) || !self.ended.is_empty()
@@ -68,13 +75,12 @@ impl Connections {
 
     /// Ends the logins that are no longer valid. Closes the connections of deleted users, and those
     /// that are no longer permitted to receive their pushes, after their last replies.
-    pub fn set_users(&mut self, users: Arc<Users>, cx: &mut ConnectionContext) {
-        let old = Arc::clone(cx.common.logins.users());
+    pub fn set_users(&mut self, users: Arc<Users>, common: &mut Common) {
+        let old = Arc::clone(common.logins.users());
         let change = UsersUpdate { old: &old, new: &users };
         // These are the connections to which CLIENT TRACKING REDIRECT sends invalidations.
-        change.close_targets(cx);
+        change.close_targets(common);
 
-        let common = &mut *cx.common;
         for (id, client) in &mut common.clients {
             if users.get(client.gate.login.user).is_none()
                 && let Some(connection) = self.open.get_mut(id)
@@ -102,7 +108,6 @@ impl Connections {
         }
 
         common.logins.set_users(users);
-        cx.shared.monitors.note_users(common.logins.changes);
     }
 
     /// Closes the connections at the cluster port whose clients would keep taking this node for a
@@ -154,7 +159,7 @@ impl Connections {
             // The ticket of a catch-up has the connection in the place of the request's number.
             if ticket.connection == Ticket::CATCH_UP {
                 if let Some(client) = common.clients.get_mut(&ticket.number) {
-                    client.awaits_catch_up = false;
+                    common.monitors.note_caught_up(ticket.number);
                     client.gate.is_caught_up = Some(matches!(reply, Reply::Answers(_)));
                     common.woken.push(ticket.number);
                 }
@@ -162,7 +167,7 @@ impl Connections {
             }
 
             if let Reply::Status(status) = &mut reply {
-                status.add_warnings(cx.shared.warnings());
+                status.add_warnings(common.warnings().iter().cloned());
             }
             common.count_reply(&reply);
             // The client may have disconnected.
@@ -186,10 +191,18 @@ impl Connections {
 
     /// Serves deferred connections while the budget lasts, and then all woken ones. Without a
     /// budget, those only check their limits and are deferred.
-    pub fn serve(&mut self, cx: &mut ConnectionContext) {
+    pub fn serve(&mut self, pool: &SocketPool, cx: &mut ConnectionContext) {
         let mut round = Vec::from_iter(cx.common.woken.drain(..));
         round.extend(self.timers.iter().map_while(|&(at, id)| (at <= cx.now).then_some(id)));
         let woken_count = round.len();
+
+        cx.uses_pool = pool.is_worth_using(woken_count + self.deferred.len());
+        let mut pushed = Vec::new();
+        if cx.uses_pool {
+            let has_push = |id: &&u64| self.open.get(*id).is_some_and(|open| open.is_woken_by_push);
+            pushed.extend(round.iter().filter(has_push));
+            self.read_in_pool(pool, &round, cx);
+        }
 
         let mut served = 0;
         let mut begin_round = |connection: &mut Connection, cx: &mut ConnectionContext| {
@@ -215,6 +228,9 @@ impl Connections {
             self.visit(id, cx, &mut begin_round);
         }
 
+        if cx.uses_pool {
+            self.write_in_pool(pool, &pushed, &round, cx);
+        }
         for id in round {
             let Some(timer) = self.visit(id, cx, Connection::end_round) else { continue };
             let connection = self.open.get_mut(&id).expect("the connection wasn't closed");
@@ -231,7 +247,6 @@ impl Connections {
         // Dropping a socket closes it. Closing thousands in one round would delay heartbeats.
         let closed_count = self.ended.len().min(CLOSES_PER_ROUND);
         self.ended.drain(..closed_count);
-        cx.shared.note_closed(closed_count);
 
         // CLIENT UNPAUSE has ended a pause early. Without this, the paused clients would sleep
         // until its planned end.
@@ -264,7 +279,7 @@ impl Connections {
         connection.forget_usage(cx);
         cx.set_monitor(false);
         if !cx.client().description.name.is_empty() {
-            cx.shared.named.note_change();
+            cx.common.named.has_changed = true;
         }
         cx.common.remove_client(id);
         cx.common.inputs.push(Input::ConnectionClosed { connection: id });

@@ -22,10 +22,10 @@ const WORKERS: Token = Token(usize::MAX);
 /// The number under which all listeners are reported. Connections are numbered from 1.
 pub const LISTENERS: u64 = 0;
 
-/// The sockets of other nodes share the poll of the ordering thread. Their tokens begin here.
+/// The sockets of other nodes share the poll. Their tokens begin here.
 pub const FIRST_PEER_TOKEN: usize = usize::MAX / 2;
 
-/// Ends the wait of a front end for its sockets, from any thread.
+/// Ends the wait of the event loop for its sockets, from any thread.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
 /// The state of a socket.
@@ -55,19 +55,16 @@ impl From<&Event> for Readiness {
 /// The number of a connection, and its socket.
 pub type NumberedSocket = (u64, Box<dyn Socket>);
 
-/// All sockets of a front end.
+/// The sockets of all clients.
 pub trait Sockets {
     /// Reports each socket that has become ready since the last call, and waits up to `timeout` if
     /// there is none. A change is reported only once, so the caller has to remember it until the
     /// socket is empty or full.
     fn poll(&mut self, timeout: Duration, report: impl FnMut(u64, Readiness)) -> io::Result<()>;
 
-    /// Returns a function that ends the wait of this or the next poll.
-    fn wake(&self) -> Wake;
-
-    /// Accepts a client, which is then reported by the number that `next_id` returns. Returns
-    /// `None` if no client waits.
-    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>>;
+    /// Accepts a client, and returns the number by which it is reported from then on. That number is
+    /// higher than all earlier ones. Returns `None` if no client waits.
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>>;
 
     /// Closes the listeners.
     fn stop_listening(&mut self);
@@ -145,6 +142,8 @@ pub struct TcpSockets {
     poll: Poll,
     events: Events,
     listener: Option<Listener>,
+    /// The number of the last connection.
+    last_id: u64,
     waker: Arc<Waker>,
     /// Connections whose jobs are done. Each poll empties this queue.
     finished: mpsc::Receiver<u64>,
@@ -156,38 +155,35 @@ pub struct TcpSockets {
 }
 
 impl TcpSockets {
-    /// Creates the sockets of `count` front ends. One thread accepts their clients on these
-    /// listeners, which must be non-blocking. It first calls `prepare`.
-    pub fn start(
-        listeners: Vec<StdListener>,
-        count: usize,
-        prepare: fn(),
-    ) -> io::Result<Vec<Self>> {
-        let mut all = (0..count).map(|_| Self::new()).collect::<io::Result<Vec<_>>>()?;
-        let reporters = all.iter().map(Self::reporter).map(|report| move || report(LISTENERS));
-        let queues = Listener::start(listeners, prepare, reporters.collect())?;
-        for (sockets, queue) in all.iter_mut().zip(queues) {
-            sockets.listener = Some(queue);
-        }
-        Ok(all)
-    }
-
-    /// Creates a poll without a listener.
-    pub(crate) fn new() -> io::Result<Self> {
+    /// Starts a thread that accepts clients on these listeners, which must be non-blocking. It first
+    /// calls `prepare`. The numbers of the connections follow `last_id`.
+    pub fn start(listeners: Vec<StdListener>, last_id: u64, prepare: fn()) -> io::Result<Self> {
         let poll = Poll::new()?;
         let events = Events::with_capacity(64);
         let waker = Arc::new(Waker::new(poll.registry(), WORKERS)?);
         let (finished_sender, finished) = mpsc::channel();
-        Ok(Self {
+        let mut sockets = Self {
             poll,
             events,
             listener: None,
+            last_id,
             waker,
             finished,
             finished_sender,
             peer_events: Vec::new(),
             was_woken: false,
-        })
+        };
+
+        let report = sockets.reporter();
+        sockets.listener = Some(Listener::start(listeners, prepare, move || report(LISTENERS))?);
+        Ok(sockets)
+    }
+
+    /// Returns a function that ends the wait of this or the next poll.
+    pub fn wake(&self) -> Wake {
+        let waker = Arc::clone(&self.waker);
+        // This fails only if the front end is gone.
+        Arc::new(move || drop(waker.wake()))
     }
 
     /// Returns a function by which another thread makes [`Sockets::poll`] report a number.
@@ -250,17 +246,12 @@ impl Sockets for TcpSockets {
         }
     }
 
-    fn wake(&self) -> Wake {
-        let waker = Arc::clone(&self.waker);
-        // This fails only if the front end is gone.
-        Arc::new(move || drop(waker.wake()))
-    }
-
-    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>> {
         let next = self.listener.as_ref().and_then(Listener::next);
         let Some(mut socket) = next else { return Ok(None) };
 
-        let id = next_id();
+        self.last_id += 1;
+        let id = self.last_id;
         let token = Token(usize::try_from(id).map_err(io::Error::other)?);
         let interest = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(socket.stream(), token, interest)?;

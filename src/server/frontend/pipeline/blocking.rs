@@ -10,15 +10,15 @@ use crate::protocol::Protocol;
 use crate::replica::group::{Input, Ticket};
 use crate::request::call::pubsub::changes_of;
 use crate::request::{ErrorKind, Reply, Request};
+use crate::server::frontend::common::Common;
 use crate::server::frontend::context::ConnectionContext;
-use crate::server::frontend::thread_state::Common;
 use crate::types::Unblock;
 
 const HUNG_UP: &str =
     "the client has closed its sending side, not applied: keep it open during a blocking command";
 
 impl Pipeline {
-    /// Queues a request for the ordering thread, and notes whether messages may pass its reply. A
+    /// Queues a request for the router, and notes whether messages may pass its reply. A
     /// blocking command of a client that has hung up is refused: it could lose an element.
     #[inline]
     pub(super) fn pass_on(
@@ -32,12 +32,11 @@ impl Pipeline {
         self.replies.count_request(self.count.taken_bytes().max(request.size_bytes()));
         if auth.blocking_call(&request).is_some() {
             self.blocking = Some(ticket.number);
-            cx.shared.note_need_for_order();
             cx.client().blocked_at = cx.now;
             cx.client().is_blocked = true;
             if self.has_hung_up {
                 let refusal = Reply::Error(ErrorKind::NoLeader, HUNG_UP.to_owned());
-                return self.set_reply(ticket, SlotReply::Reply(refusal), &mut cx.common);
+                return self.set_reply(ticket, SlotReply::Reply(refusal), cx.common);
             }
         } else if changes_of(&request).is_some_and(|changes| changes.values().all(|is_on| !is_on)) {
             self.replies.removals.push_back(ticket.number);

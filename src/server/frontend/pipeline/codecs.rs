@@ -48,7 +48,7 @@ pub fn new_codec(protocol: Protocol, cx: &mut ConnectionContext) -> Box<dyn Code
     let limits = cx.common.limits.of(protocol);
     let local = cx.client().local_address;
     cx.client().description.resp = if protocol == Protocol::Resp { 2 } else { 0 };
-    let seed = cx.common.seed.get_or_insert_with(|| cx.host.seed()).wrapping_add(cx.id);
+    let seed = cx.common.seed.get_or_insert_with(cx.node.random).wrapping_add(cx.id);
     let caller = CallCodec::new(limits, cx.id, seed);
 
     match protocol {
@@ -113,14 +113,14 @@ pub fn authorize_request(
         (Ok(()), Request::Login { .. }) => Some(Reply::Done),
         (Ok(()), Request::Security) => {
             // Counting the anonymous clients visits all of them.
-            cx.spend_commands(cx.shared.connection_count() / LOGINS_PER_COMMAND);
+            cx.spend_commands(cx.common.clients.len() / LOGINS_PER_COMMAND);
             Some(Reply::Security(Box::new(cx.security())))
         }
         (Ok(()), _) if names_password(request) => {
             let reason = "a name or an address has no login: write NAME or HOST:PORT";
             Some(Reply::Error(ErrorKind::Invalid, reason.to_owned()))
         }
-        (Ok(()), Request::Run { batch, .. }) if cx.shared.monitors.are_any() => {
+        (Ok(()), Request::Run { batch, .. }) if cx.common.monitors.are_any() => {
             show_batch(batch, cx);
             None
         }

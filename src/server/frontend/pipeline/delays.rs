@@ -51,7 +51,7 @@ impl Pipeline {
                 self.count.end_request();
             }
             Delayed::Reply(bytes, _) => {
-                self.set_reply(ticket, SlotReply::Encoded(bytes), &mut cx.common)
+                self.set_reply(ticket, SlotReply::Encoded(bytes), cx.common)
             }
         }
         None

@@ -120,7 +120,7 @@ fn encode_reply(
     cx: &mut ConnectionContext,
 ) -> Option<(Label, Request)> {
     // The codec forgets a request when it encodes the reply, so the slow log's copy comes first.
-    let is_slow = took.is_some_and(|took| cx.common.latency.is_slow(took));
+    let is_slow = took.is_some_and(|took| cx.common.records.slow_log.settings.is_slow(took));
     let slow_request = is_slow.then(|| match label.is_native {
         true => native::shown(label.name, protocol),
         false => codec.oldest_request(),

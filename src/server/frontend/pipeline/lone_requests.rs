@@ -51,12 +51,12 @@ impl RequestCount {
 }
 
 impl Pipeline {
-    /// Notes that the last `bytes` of the input have just arrived. If the connection was idle, they
-    /// begin a new pipeline.
+    /// Notes that bytes have arrived at an empty input. If the connection was idle, they begin
+    /// a new pipeline.
     #[inline]
-    pub fn note_arrival(&mut self, bytes: usize) {
+    pub fn note_arrival(&mut self) {
         let has_replies = self.replies.count() > 0 || self.output.has_remaining();
-        if self.input.len() == bytes && !has_replies && self.count.taken_bytes == 0 {
+        if !has_replies && self.count.taken_bytes == 0 {
             self.count.requests = 0;
         }
     }

@@ -4,7 +4,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`pipeline`] | decodes requests, and queues them for the ordering thread |
+//! | [`pipeline`] | decodes requests, and queues them for the router |
 //! | [`encoding`] | encodes the replies |
 //! | [`recognition`] | finds the protocol of a connection from its first bytes |
 //! | [`codecs`] | creates the codec for that protocol |

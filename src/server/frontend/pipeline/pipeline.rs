@@ -1,7 +1,7 @@
 //! The requests and replies of one client, from the bytes that it sent to the bytes that it gets.
 //!
-//! A pipeline recognises the protocol, decodes requests, and queues them for the ordering thread.
-//! It answers a read itself if the host permits it. It keeps the replies in the order of the
+//! A pipeline recognises the protocol, decodes requests, and queues them for the router.
+//! It answers a read itself if that needs no turn. It keeps the replies in the order of the
 //! requests, until they are [encoded](super::encoding). It knows nothing of sockets.
 
 use std::task::Poll;
@@ -27,10 +27,10 @@ use crate::replica::group::{ReadPermit, SharedPush, Ticket};
 use crate::request::shards::Slots;
 use crate::request::{Command, Request, expected, spare};
 use crate::server::frontend::buffers::SHARED_FROM_BYTES;
+use crate::server::frontend::common::Common;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::limits::ClientLimits;
 use crate::server::frontend::net::output::OutputQueue;
-use crate::server::frontend::thread_state::Common;
 use crate::tls::ClientRefusal;
 use crate::util::address;
 
@@ -135,7 +135,7 @@ impl Pipeline {
                 && !self.arrivals.are_used_up()
                 && let Some((_, codec)) = &self.codec
             {
-                cx.host.prefetch(&|| codec.peek_keys(&self.input));
+                cx.node.router.group().fsm().prefetch(&codec.peek_keys(&self.input));
             }
 
             let bytes_before = self.input.len();
@@ -288,10 +288,10 @@ impl Pipeline {
         };
 
         let number = self.replies.add_slot(Unforeseen::default(), self.label, None);
-        self.set_reply(Ticket { connection: cx.id, number }, reply, &mut cx.common);
+        self.set_reply(Ticket { connection: cx.id, number }, reply, cx.common);
     }
 
-    /// Queues a request for the ordering thread, unless CLIENT PAUSE holds it back, or it is a read
+    /// Queues a request for the router, unless CLIENT PAUSE holds it back, or it is a read
     /// that needs no turn. In each case, it gets its slot in the order of replies.
     pub(super) fn submit(
         &mut self,
@@ -337,7 +337,7 @@ impl Pipeline {
         let may_skip_turn = self.replies.unanswered == 0 && reads_of(&request).is_some();
         let is_timed = !is_blocked && request.blocking_call().is_none();
         let requested_at = is_timed.then_some(last_active_at);
-        let unforeseen = Unforeseen::of(&request, || cx.host.has_shards());
+        let unforeseen = Unforeseen::of(&request, cx.node.has_shards());
         self.replies.add_slot(unforeseen, label, requested_at);
 
         if is_paused {
@@ -359,7 +359,8 @@ impl Pipeline {
         cx: &mut ConnectionContext,
     ) {
         let follows_read = matches!(permit, ReadPermit::Granted(_));
-        let Some(reply) = cx.host.read(permit, cx.id, &request, &auth) else {
+        let reply = cx.node.router.try_serve_read(permit, cx.id, &request, &auth, cx.node.clock);
+        let Some(reply) = reply else {
             let needs_read_index = matches!(permit, ReadPermit::NeedsReadIndex);
             if needs_read_index && self.await_read_index(&request, &auth, cx) {
                 self.delayed = Some(Delayed::Read(request, auth));
@@ -384,7 +385,7 @@ impl Pipeline {
         }
     }
 
-    /// Queues the last decoded request for the ordering thread.
+    /// Queues the last decoded request for the router.
     #[inline]
     fn queue_for_turn(&mut self, request: Request, auth: AuthContext, cx: &mut ConnectionContext) {
         self.was_passed_on = true;

@@ -9,7 +9,6 @@
 //! has just lost its flag.
 
 use crate::acl::AuthContext;
-use crate::protocol::node_context::NodeContext;
 use crate::request::{Batch, Command, Consistency, Request};
 use crate::server::frontend::context::ConnectionContext;
 
@@ -31,7 +30,7 @@ pub(super) fn mark_as_reads(request: &mut Request, auth: &AuthContext, cx: &Conn
 }
 
 fn as_reads(batch: &Batch, auth: &AuthContext, cx: &ConnectionContext) -> Option<Batch> {
-    let sources = cx.host.script_sources();
+    let sources = cx.node.router.group().fsm().script_sources();
     let mut reads = batch.clone();
     for command in &mut reads.commands {
         if let Command::Call(call) = command
@@ -42,9 +41,9 @@ fn as_reads(batch: &Batch, auth: &AuthContext, cx: &ConnectionContext) -> Option
     }
 
     // The client must neither gain a permission by the change, nor lose one.
-    let users = cx.users();
+    let users = cx.common.logins.users();
     let is_read = reads.only_reads()
-        && auth.check_batch(&users, batch).is_ok()
-        && auth.check_batch(&users, &reads).is_ok();
+        && auth.check_batch(users, batch).is_ok()
+        && auth.check_batch(users, &reads).is_ok();
     is_read.then_some(reads)
 }

@@ -64,16 +64,16 @@ pub struct Unforeseen {
 impl Unforeseen {
     /// Finds these parts in the reply to a request.
     #[inline]
-    pub fn of(request: &Request, has_shards: impl Fn() -> bool) -> Self {
+    pub fn of(request: &Request, has_shards: bool) -> Self {
         let mut unforeseen = Self::default();
         let Request::Run { batch, .. } = request else { return unforeseen };
 
         for command in batch.commands.iter().flat_map(Command::steps) {
             unforeseen.values += match command {
-                Command::Get(_) | Command::Peek { .. } if has_shards() => 1,
-                Command::Many(many) if many.verb() == Verb::Get && has_shards() => many.count(),
+                Command::Get(_) | Command::Peek { .. } if has_shards => 1,
+                Command::Many(many) if many.verb() == Verb::Get && has_shards => many.count(),
                 Command::Call(call) if call.is_script() => 1,
-                Command::Call(call) if call.is_write() || has_shards() => {
+                Command::Call(call) if call.is_write() || has_shards => {
                     usize::from(call.returns_data())
                 }
                 _ => 0,

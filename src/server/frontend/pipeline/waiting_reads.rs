@@ -105,7 +105,8 @@ impl Pipeline {
     /// Whether the waiting read has to be looked at again.
     #[inline]
     pub fn is_read_due(&self, cx: &ConnectionContext) -> bool {
-        let is_over = |first: &Arrival| first.wait.is_over(cx.host.confirmed_read(), cx.now);
+        let is_over =
+            |first: &Arrival| first.wait.is_over(cx.node.router.group().confirmed_read(), cx.now);
         self.has_waiting_read()
             && (self.arrivals.list.front().is_some_and(is_over)
                 || !self.arrivals.cover(self.input.len()))
@@ -130,7 +131,9 @@ impl Pipeline {
         if !self.has_only_plain_reads() {
             return false;
         }
-        let Some(id) = cx.host.request_read_index(cx.id, request, auth) else { return false };
+        let Some(id) = cx.node.router.request_read_index(cx.id, request, auth) else {
+            return false;
+        };
 
         let until = cx.now + LONGEST_READ_WAIT.min(cx.common.request_timeout);
         let wait = ReadWait { id, until };
@@ -155,7 +158,7 @@ impl Pipeline {
 
         // A read that has its read index may have waited for its client instead.
         let read_id = arrival.wait.id;
-        let is_confirmed = cx.host.confirmed_read() >= Some(read_id);
+        let is_confirmed = cx.node.router.group().confirmed_read() >= Some(read_id);
         let waited = if is_confirmed { Duration::ZERO } else { cx.now - arrival.at };
         cx.common.inputs.push(Input::Waited(WaitedRead { ticket, read_id, waited }));
     }

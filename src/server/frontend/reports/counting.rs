@@ -7,8 +7,8 @@ use crate::protocol::node_context::CommandEvent;
 use crate::protocol::slow_log::SlowRequest;
 use crate::protocol::{Decoded, Protocol};
 use crate::request::Request;
+use crate::server::frontend::common::now_s;
 use crate::server::frontend::context::ConnectionContext;
-use crate::server::frontend::node_state::now_s;
 use crate::server::frontend::pipeline::replies::Label;
 
 impl ConnectionContext<'_> {
@@ -21,7 +21,7 @@ impl ConnectionContext<'_> {
             (_, Decoded::Request(request), _) => request.name(),
             _ => "other",
         };
-        self.common.info.requests += 1;
+        self.common.records.counts.requests += 1;
         self.client().traffic.requests += 1;
         self.common.metrics.count_request(protocol, metric);
 
@@ -55,9 +55,7 @@ impl ConnectionContext<'_> {
     ) {
         self.common.metrics.note_reply(protocol, took);
         self.common.statistics.of(label.name).note_time(took);
-        if self.common.latency.is_event(took) {
-            self.shared.note_event("command", took);
-        }
+        self.common.note_event("command", took);
         if let Some(asked) = request {
             self.note_slow(protocol, took, asked);
         }
@@ -67,7 +65,7 @@ impl ConnectionContext<'_> {
         let address = self.client().address;
         let name = self.client().description.name.clone();
         let slow = SlowRequest { id: 0, at_s: now_s(), took, protocol, asked, address, name };
-        self.shared.slow_log.lock().add_request(slow);
+        self.common.records.slow_log.add_request(slow);
     }
 
     /// Counts what has happened to a command. An error without a command has an empty name.

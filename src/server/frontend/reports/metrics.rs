@@ -1,15 +1,14 @@
 //! The metrics that monitoring systems read at `/metrics`, in the text format of OpenMetrics or in
 //! the older one of Prometheus.
 //!
-//! Requests and their durations are counted in plain integers, because each front end counts its
-//! own. The ordering thread and the disk thread record their durations in histograms with a lock.
+//! Requests and their durations are counted in plain integers, which is cheap enough for each request.
 //! Names, help texts and the state of the node are added when the metrics are read.
 //!
 //! # Adding a metric
 //!
 //! `shards_down` is an example to search for.
 //!
-//! 1. If the figure comes from a pure layer, add a field to `Counts` in `group`, and set it where
+//! 1. If the figure comes from a pure layer, add a field to `Counts` in `request`, and set it where
 //!    the figure is known.
 //! 2. Register it in this file, with a sentence of help. It gets the prefix `raftcache_`. End its
 //!    name with its unit, such as `_seconds` or `_bytes`.
@@ -18,8 +17,6 @@
 //! 4. If operators have to act on it, add a rule to `tools/dist/alerts.yml`.
 
 use std::fmt;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use foldhash::fast::FixedState;
@@ -37,29 +34,27 @@ use prometheus_client::registry::{Registry, Unit};
 use super::statistics::ErrorCounts;
 use crate::os::DiskSpace;
 use crate::protocol::Protocol;
-use crate::protocol::node_context::{ClientCounts, NodeInfo};
-use crate::replica::group::Counts;
+use crate::protocol::node_context::ProcessUsage;
+use crate::protocol::node_view::NodeView;
 use crate::request::security::{LoginMode, Security};
 use crate::request::warnings::{self, CATALOGUE, Warning};
-use crate::request::{ErrorKind, Health, RoleName, Status};
+use crate::request::{Counts, ErrorKind, Health, RoleName, Status};
 use crate::util::format::{Format, VERSION};
 
 type Counters<K> = HashMap<K, u64, FixedState>;
 
 /// What the metrics show of a node besides its [`Status`].
 #[derive(Default)]
-pub struct NodeState {
-    pub info: NodeInfo,
-    pub clients: ClientCounts,
-    pub durations: Durations,
+pub struct NodeState<'a> {
+    pub view: NodeView<'a>,
+    pub usage: ProcessUsage,
     pub counts: Counts,
     pub security: Security,
     pub health: Health,
     pub disk: Option<DiskSpace>,
-    pub notices: Vec<warnings::Warning>,
 }
 
-/// The counts and durations of the requests of a front end, since the start of the process.
+/// The counts and durations of requests and turns, since the start of the process.
 pub struct Metrics {
     requests: Counters<(Protocol, &'static str)>,
     /// The last kind of request, and how many in a row aren't in `requests` yet. Most often the
@@ -68,18 +63,18 @@ pub struct Metrics {
     refused: Counters<ErrorKind>,
     pub errors: ErrorCounts,
     request_durations: RequestDurations,
+    pub durations: Durations,
+    /// Duration of the longest turn of the event loop.
+    pub longest_turn: Duration,
 }
 
-/// The durations that the ordering thread and the disk thread record. Clones share them.
-#[derive(Clone)]
+/// The durations that the event loop and the disk thread record.
 pub struct Durations {
     /// Time from the proposal of an entry to its application, for the slowest entry of each turn.
     pub commit: Histogram,
     /// Time that this node took for each turn in which it applied entries.
     pub apply: Histogram,
-    /// Duration of the longest turn of the event loop, in nanoseconds.
-    pub longest_turn_ns: Arc<AtomicU64>,
-    /// Time to write and fsync a batch of the write-ahead log. The disk thread records it.
+    /// Time to write and fsync a batch of the write-ahead log. The disk thread has a clone, which shares it.
     pub sync: Histogram,
 }
 
@@ -135,18 +130,15 @@ impl Default for Metrics {
             refused: Counters::default(),
             errors: ErrorCounts::default(),
             request_durations: RequestDurations::default(),
+            durations: Durations::default(),
+            longest_turn: Duration::ZERO,
         }
     }
 }
 
 impl Default for Durations {
     fn default() -> Self {
-        Self {
-            commit: latencies(),
-            apply: latencies(),
-            longest_turn_ns: Arc::default(),
-            sync: latencies(),
-        }
+        Self { commit: latencies(), apply: latencies(), sync: latencies() }
     }
 }
 
@@ -176,24 +168,6 @@ impl Metrics {
         *sum += took;
     }
 
-    /// Adds the metrics of another front end.
-    pub fn add(&mut self, other: &Self) {
-        for (kind, count) in other.requests.clone().into_iter().chain([other.uncounted_requests]) {
-            *self.requests.entry(kind).or_default() += count;
-        }
-        for (&kind, count) in &other.refused {
-            *self.refused.entry(kind).or_default() += count;
-        }
-        self.errors.add(&other.errors);
-
-        for (own, other) in self.request_durations.0.iter_mut().zip(&other.request_durations.0) {
-            own.sum += other.sum;
-            for (total, count) in own.counts.iter_mut().zip(other.counts) {
-                *total += count;
-            }
-        }
-    }
-
     /// Returns all metrics, including the state of the node.
     pub(in crate::server::frontend) fn text(
         &self,
@@ -202,11 +176,11 @@ impl Metrics {
         is_open_metrics: bool,
     ) -> String {
         let mut registry = Registry::with_prefix("raftcache");
-        self.register_requests(&mut registry, &node.durations);
+        self.register_requests(&mut registry);
         self.register_results(&mut registry, &node.counts);
         register_node(&mut registry, status, node);
         let mut warnings = warnings::of_node(status);
-        warnings.extend_from_slice(&node.notices);
+        warnings.extend_from_slice(&node.view.records.notices);
         register_warnings(&mut registry, &warnings);
         register_counts(&mut registry, &node.counts);
         register_security(&mut registry, &node.security);
@@ -233,7 +207,7 @@ impl Metrics {
         registry.register("errors", help, errors);
     }
 
-    fn register_requests(&self, registry: &mut Registry, of_node: &Durations) {
+    fn register_requests(&self, registry: &mut Registry) {
         let requests = Family::<_, Counter>::default();
         let counts = self.requests.clone().into_iter().chain([self.uncounted_requests]);
         for ((protocol, command), count) in counts.filter(|&(_, count)| count > 0) {
@@ -259,9 +233,9 @@ impl Metrics {
         let turns = "Time that this node took for each turn in which it applied entries";
         let syncs = "Time to write and fsync a batch of the write-ahead log";
         for (name, help, histogram) in [
-            ("commit_duration", entries, &of_node.commit),
-            ("apply_duration", turns, &of_node.apply),
-            ("sync_duration", syncs, &of_node.sync),
+            ("commit_duration", entries, &self.durations.commit),
+            ("apply_duration", turns, &self.durations.apply),
+            ("sync_duration", syncs, &self.durations.sync),
         ] {
             registry.register_with_unit(name, help, Unit::Seconds, histogram.clone());
         }
@@ -272,8 +246,7 @@ impl Metrics {
         registry.register_with_unit("request_duration", help, Unit::Seconds, durations);
 
         let help = "Duration of the longest turn of the event loop since startup";
-        let longest = Duration::from_nanos(of_node.longest_turn_ns.load(Ordering::Relaxed));
-        seconds(registry, "longest_turn", help, longest.as_secs_f64());
+        seconds(registry, "longest_turn", help, self.longest_turn.as_secs_f64());
     }
 }
 
@@ -310,8 +283,9 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: f64) {
 }
 
 fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
-    let node_info = &node.info;
-    let subscribers = node.counts.subscribers;
+    let NodeState { view, usage, counts, .. } = node;
+    let subscribers = counts.subscribers;
+    let blocked_clients = counts.waiters + view.waiting_clients as u64;
     let info = vec![
         ("name", status.name.clone()),
         ("version", VERSION.to_owned()),
@@ -323,7 +297,7 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
     for (name, help, value) in [
         ("is_leader", "1 if this node is the leader", is_leader),
         ("has_leader", "1 if this node knows a leader", u64::from(status.leader.is_some())),
-        ("cluster_format", "Cluster format that this node has applied", node_info.format.0.into()),
+        ("cluster_format", "Cluster format that this node has applied", counts.format.0.into()),
         ("max_format", "Highest cluster format that this node reads", Format::NEWEST.0.into()),
         ("raft_term", "Current term", status.term),
         ("raft_last_index", "Index of the last entry in the log", status.last),
@@ -335,28 +309,28 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
         (
             "disk_used_bytes",
             "Size of the log, the snapshots and the history on the disk",
-            node_info.disk_used_bytes,
+            counts.disk_used_bytes,
         ),
         ("keys", "Keys stored", status.keys),
         ("memory_bytes", "Memory of the data set, as the limit counts it", status.memory_bytes),
         ("memory_limit_bytes", "Limit on the memory of the data set", status.memory_limit_bytes),
+        ("resident_memory_bytes", "Memory that the process occupies", usage.resident_bytes),
+        ("blocked_clients", "Clients that wait in a command", blocked_clients),
+        ("blocking_keys", "Keys on which clients are blocked", counts.blocking_keys),
+        ("connections", "Connected clients", view.connected_clients as u64),
         (
-            "resident_memory_bytes",
-            "Memory that the process occupies",
-            node_info.usage.resident_bytes,
+            "connections_limit",
+            "Maximum number of connected clients",
+            view.client_settings.max_clients as u64,
         ),
-        ("blocked_clients", "Clients that wait in a command", node.clients.blocked_clients),
-        ("blocking_keys", "Keys on which clients are blocked", node.clients.blocking_keys),
-        ("connections", "Connected clients", node.clients.clients),
-        ("connections_limit", "Maximum number of connected clients", node_info.clients_limit),
         ("pubsub_clients", "Clients with a subscription", subscribers.clients),
         ("pubsub_channels", "Channels of these clients", subscribers.channels),
         ("pubsub_patterns", "Patterns of these clients", subscribers.patterns),
         ("pubsub_shard_channels", "Shard channels of these clients", subscribers.shard_channels),
-        ("tracking_clients", "Clients with CLIENT TRACKING", node_info.tracked.clients),
-        ("tracking_keys", "Keys that are tracked for them", node_info.tracked.keys),
-        ("tracking_prefixes", "Prefixes that are tracked for them", node_info.tracked.prefixes),
-        ("uptime_seconds", "Time since the process started", node_info.uptime_s),
+        ("tracking_clients", "Clients with CLIENT TRACKING", counts.tracked.clients),
+        ("tracking_keys", "Keys that are tracked for them", counts.tracked.keys),
+        ("tracking_prefixes", "Prefixes that are tracked for them", counts.tracked.prefixes),
+        ("uptime_seconds", "Time since the process started", view.uptime.as_secs()),
         (
             "warnings",
             "Number of problems that need attention; /status lists them",
@@ -373,11 +347,7 @@ fn register_node(registry: &mut Registry, status: &Status, node: &NodeState) {
     }
 
     let help = "Log lines that were dropped, because the log was read or written too slowly";
-    registry.register(
-        "log_lines_dropped",
-        help,
-        ConstCounter::new(node_info.usage.dropped_log_lines),
-    );
+    registry.register("log_lines_dropped", help, ConstCounter::new(usage.dropped_log_lines));
     let help = "How far the cluster's clock is ahead of this node's wall clock";
     seconds(registry, "clock_offset", help, status.clock_offset_ms as f64 / 1000.0);
 }
@@ -504,7 +474,7 @@ mod tests {
         let node = NodeState::default();
         for ns in [0, 1, 16_000, 16_001, 32_000, 48_000, 64_001, 8_000_000_000, 99_000_000_000] {
             metrics.note_reply(Protocol::Text, Duration::from_nanos(ns));
-            node.durations.sync.observe(Duration::from_nanos(ns).as_secs_f64());
+            metrics.durations.sync.observe(Duration::from_nanos(ns).as_secs_f64());
         }
 
         let text = metrics.text(&Status::default(), &node, true);
@@ -540,7 +510,7 @@ mod tests {
         let security = Security { certificate_days_left: Some(9), ..Security::default() };
         let disk = Some(DiskSpace { free_bytes: 1, size_bytes: 2 });
         let node = NodeState { counts, health, security, disk, ..NodeState::default() };
-        node.durations.sync.observe(0.001);
+        metrics.durations.sync.observe(0.001);
 
         let [text, classic] = [true, false].map(|is_open| metrics.text(&status, &node, is_open));
         for line in [

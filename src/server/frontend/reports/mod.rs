@@ -1,4 +1,4 @@
-//! What a front end records about its clients, for operators and monitoring systems.
+//! What the front end records about its clients, for operators and monitoring systems.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -1,80 +1,75 @@
 //! MONITOR: a line for each command that a client of this node sends.
 //!
-//! Any front end adds lines, and the front end of a monitor fetches them before each round.
-//!
 //! A line may show a command from after the end of the monitor's login, which a follower doesn't know
 //! yet. So lines wait until the node has caught up, as a linearizable read does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::UNIX_EPOCH;
 
-use parking_lot::Mutex;
-
 use crate::protocol::node_context::{MAX_MONITORS, NodeContext};
-use crate::replica::group::Input;
 use crate::request::{Batch, Command};
-use crate::server::frontend::net::sockets::Wake;
-use crate::server::frontend::thread_state::Common;
 
-/// A monitor is closed if more bytes wait here. Once fetched, they have the limit of all pushes.
-const MAX_UNFETCHED_BYTES: usize = 32 << 20;
+/// A monitor is closed if more bytes wait here. Once pushed, they have the limit of all pushes.
+const MAX_WAITING_BYTES: usize = 32 << 20;
 
 /// A line shows about this many bytes of a command. Quoting a large value would hold up the node.
 const SHOWN_BYTES: usize = 16 << 10;
 
-/// The lines of a monitor that aren't fetched yet.
+/// The lines of a monitor that aren't pushed yet.
+#[derive(Default)]
 struct Lines {
     /// The lines for which the node is catching up.
     waiting: Vec<u8>,
     /// The lines that have come since.
     new: Vec<u8>,
-    /// Wakes the front end of the monitor.
-    wake: Wake,
+    /// Whether the node is still catching up.
+    awaits_catch_up: bool,
 }
 
 impl Lines {
     fn are_too_many(&self) -> bool {
-        self.waiting.len() + self.new.len() > MAX_UNFETCHED_BYTES
+        self.waiting.len() + self.new.len() > MAX_WAITING_BYTES
     }
 }
 
-/// The monitors of a node.
-#[derive(Default)]
-pub struct Monitors {
-    /// Whether there is any. This is all that a command reads while there is none.
-    are_any: AtomicBool,
-    /// The lines of each monitor, by its connection.
-    lines: Mutex<BTreeMap<u64, Lines>>,
-    /// The highest number of changes of the users that any front end has adopted.
-    changes_of_users: AtomicU64,
+/// What the front end has to do for a monitor.
+pub enum MonitorStep {
+    /// It sends these lines.
+    Push(Vec<u8>),
+    /// It lets the node catch up.
+    CatchUp,
+    /// It closes the connection, because too many lines wait.
+    Close,
 }
+
+/// The lines of each monitor, by its connection.
+#[derive(Default)]
+pub struct Monitors(BTreeMap<u64, Lines>);
 
 impl Monitors {
     #[inline]
     pub fn are_any(&self) -> bool {
-        self.are_any.load(Relaxed)
+        !self.0.is_empty()
     }
 
-    /// Adds a monitor if there is room, or removes it with `None`. Returns whether it is one now.
-    pub fn set(&self, id: u64, wake: Option<&Wake>) -> bool {
-        let mut lines = self.lines.lock();
-        match wake {
-            Some(_) if lines.len() == MAX_MONITORS => {}
-            Some(wake) => {
-                let empty = Lines { waiting: Vec::new(), new: Vec::new(), wake: wake.clone() };
-                lines.entry(id).or_insert(empty);
-            }
-            None => _ = lines.remove(&id),
+    /// Adds a monitor if there is room, or removes it. Returns whether it is one now.
+    pub fn set(&mut self, id: u64, is_wanted: bool) -> bool {
+        if !is_wanted {
+            self.0.remove(&id);
+        } else if self.0.len() < MAX_MONITORS {
+            self.0.entry(id).or_default();
         }
-        self.are_any.store(!lines.is_empty(), Relaxed);
-        lines.contains_key(&id)
+        self.0.contains_key(&id)
     }
 
     /// Adds the line of a command for all monitors, and returns the number of added bytes.
-    pub fn show(&self, db: u8, from: SocketAddr, args: &mut dyn Iterator<Item = &[u8]>) -> usize {
+    pub fn show(
+        &mut self,
+        db: u8,
+        from: SocketAddr,
+        args: &mut dyn Iterator<Item = &[u8]>,
+    ) -> usize {
         let now = UNIX_EPOCH.elapsed().unwrap_or_default();
         let seconds = now.as_secs();
         let micros = now.subsec_micros();
@@ -89,60 +84,50 @@ impl Monitors {
         }
         line.extend(b"\r\n");
 
-        let mut all = self.lines.lock();
-        for lines in all.values_mut().filter(|lines| !lines.are_too_many()) {
-            if lines.new.is_empty() {
-                (lines.wake)();
-            }
+        for lines in self.0.values_mut().filter(|lines| !lines.are_too_many()) {
             lines.new.extend(&line);
         }
-        line.len() * all.len()
+        line.len() * self.0.len()
     }
 
-    /// Notes that a front end has adopted this many changes of the users.
-    pub fn note_users(&self, changes: u64) {
-        self.changes_of_users.fetch_max(changes, Relaxed);
+    /// Notes that the catch-up of a connection has ended.
+    pub fn note_caught_up(&mut self, id: u64) {
+        if let Some(lines) = self.0.get_mut(&id) {
+            lines.awaits_catch_up = false;
+        }
     }
 
-    /// Pushes their lines to the monitors of one front end. If another front end has newer users, the
-    /// lines wait, because they may show commands from after the end of a monitor's login. A
-    /// monitor with too many unfetched lines is closed.
-    pub fn fetch(&self, common: &mut Common, is_caught_up: impl Fn() -> bool) {
-        if !self.are_any() {
-            return;
-        }
-        let mut all = self.lines.lock();
-        if common.logins.changes < self.changes_of_users.load(Relaxed) {
-            return;
-        }
+    /// Whether [`Self::take_steps`] would find new lines.
+    pub fn have_new_lines(&self) -> bool {
+        self.0.values().any(|lines| !lines.new.is_empty() && !lines.awaits_catch_up)
+    }
 
-        for (&id, lines) in all.iter_mut() {
+    /// Takes the lines that may be sent, given whether the node has applied all committed entries.
+    pub fn take_steps(&mut self, is_caught_up: bool) -> Vec<(u64, MonitorStep)> {
+        let mut steps = Vec::new();
+        for (&id, lines) in &mut self.0 {
             if lines.are_too_many() {
-                common.kill(id);
+                steps.push((id, MonitorStep::Close));
                 continue;
             }
-            // The monitor may belong to another front end.
-            let Some(client) = common.clients.get_mut(&id) else { continue };
-            if client.awaits_catch_up {
+            if lines.awaits_catch_up {
                 continue;
             }
 
             // The catch-up for the waiting lines is over. Newer lines need one of their own.
             let mut due = std::mem::take(&mut lines.waiting);
-            if !lines.new.is_empty() {
-                let is_current = is_caught_up();
-                if is_current {
-                    due.extend(std::mem::take(&mut lines.new));
-                } else {
-                    lines.waiting = std::mem::take(&mut lines.new);
-                    client.awaits_catch_up = true;
-                    common.inputs.push(Input::CatchUp { connection: id });
-                }
+            if is_caught_up {
+                due.extend(std::mem::take(&mut lines.new));
+            } else if !lines.new.is_empty() {
+                lines.waiting = std::mem::take(&mut lines.new);
+                lines.awaits_catch_up = true;
+                steps.push((id, MonitorStep::CatchUp));
             }
             if !due.is_empty() {
-                common.push(id, due.into());
+                steps.push((id, MonitorStep::Push(due)));
             }
         }
+        steps
     }
 }
 

@@ -40,25 +40,15 @@ impl ErrorCounts {
             (1..=MAX_CODE_BYTES).contains(&code.len())
                 && code.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
         };
-        self.add_to(str::from_utf8(word).ok().filter(is_plain).unwrap_or("ERR"), 1);
-    }
-
-    /// Adds the counts of another front end.
-    pub fn add(&mut self, other: &Self) {
-        for (code, count) in other.iter() {
-            self.add_to(code, count);
-        }
-    }
-
-    fn add_to(&mut self, code: &str, count: u64) {
-        if let Some(known) = self.0.get_mut(code) {
-            *known += count;
+        let code = str::from_utf8(word).ok().filter(is_plain).unwrap_or("ERR");
+        if let Some(count) = self.0.get_mut(code) {
+            *count += 1;
             return;
         }
 
         let has_room = self.0.len() < MAX_CODES || OWN_CODES.split(' ').any(|own| own == code);
         let code = if has_room { code } else { OTHER_CODE };
-        *self.0.entry(code.to_owned()).or_default() += count;
+        *self.0.entry(code.to_owned()).or_default() += 1;
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, u64)> {
@@ -67,6 +57,7 @@ impl ErrorCounts {
 }
 
 /// The figures of one command.
+#[derive(Clone)]
 pub struct Command {
     name: &'static str,
     /// Number of calls, the rejected ones included.
@@ -115,15 +106,8 @@ impl Command {
         }
     }
 
-    fn add(&mut self, other: &Self) {
-        self.calls += other.calls;
-        self.rejected_calls += other.rejected_calls;
-        self.failed_calls += other.failed_calls;
-        self.time += other.time;
-        self.histogram.add(&other.histogram).expect("all histograms have the same bounds");
-    }
-
-    fn summary(&self) -> CommandStatistics {
+    fn into_summary(mut self) -> CommandStatistics {
+        self.flush();
         let at = |percentile| Duration::from_micros(self.histogram.value_at_percentile(percentile));
         let mut histogram = Vec::new();
         let mut calls = 0;
@@ -148,7 +132,7 @@ impl Command {
     }
 }
 
-/// The figures of a front end, since the start or the last CONFIG RESETSTAT.
+/// The figures of all commands, since the start or the last CONFIG RESETSTAT.
 #[derive(Default)]
 pub struct Statistics {
     /// The names are compile-time constants, so their number is bounded.
@@ -177,18 +161,10 @@ impl Statistics {
         })
     }
 
-    /// Adds the figures about the commands of another front end.
-    pub fn add_commands(&mut self, other: &mut Self) {
-        for command in &mut other.commands {
-            command.flush();
-            self.of(command.name).add(command);
-        }
-    }
-
-    /// Returns the figures that were [added](Self::add_commands), ordered by name.
+    /// Returns the figures of the commands that were called, ordered by name.
     pub fn summaries(&self) -> Vec<CommandStatistics> {
-        let was_called = |command: &&Command| command.calls > 0;
-        let mut all = Vec::from_iter(self.commands.iter().filter(was_called).map(Command::summary));
+        let called = self.commands.iter().filter(|command| command.calls > 0);
+        let mut all = Vec::from_iter(called.cloned().map(Command::into_summary));
         all.sort_by_key(|command| command.name);
         all
     }
@@ -199,23 +175,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_times_of_all_front_ends_add_up() {
-        let mut front_ends = [Statistics::default(), Statistics::default()];
+    fn calls_and_their_times_add_up() {
+        let mut statistics = Statistics::default();
         for call in 0..1000 {
-            let statistics = &mut front_ends[call % 2];
             let micros = if call < 985 { 100 } else { 50_000 };
             statistics.of("get").calls += 1;
             statistics.of("get").note_time(Duration::from_micros(micros));
             statistics.of("blpop").calls += 1;
         }
-        front_ends[1].of("get").rejected_calls += 1;
+        statistics.of("get").rejected_calls += 1;
 
-        let mut all = Statistics::default();
-        for statistics in &mut front_ends {
-            all.add_commands(statistics);
-        }
-
-        let [blpop, get] = &all.summaries()[..] else { panic!("two commands were called") };
+        let [blpop, get] = &statistics.summaries()[..] else { panic!("two commands were called") };
         assert_eq!((blpop.calls, blpop.percentiles), (1000, None));
         assert_eq!((get.calls, get.time.as_micros()), (999, 985 * 100 + 15 * 50_000));
         assert_eq!(get.histogram, [(128, 985), (65_536, 1000)]);

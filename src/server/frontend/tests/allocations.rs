@@ -6,6 +6,7 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
 use super::fake::{End, Server};
+use crate::request::{Command, Key};
 
 struct CountingAllocator;
 
@@ -60,15 +61,15 @@ fn allocations_of_reads(server: &mut Server, client: &End) -> usize {
 fn the_gets_of_a_pipeline_allocate_nothing() {
     let mut server = Server::start();
     let client = server.connect_resp();
-    client.write("SET long longer\r\nSET tiny v\r\n");
-    assert_eq!(server.read_all(&client), "+OK\r\n+OK\r\n");
+    server.serve_reads_at_once();
+    let set = |name, value| Command::set(Key::new(name), value);
+    server.store_in_router(vec![set("long", "longer"), set("tiny", "v")]);
 
     // The first reads let the buffers grow.
-    server.host.has_lease = true;
     allocations_of_reads(&mut server, &client);
 
     // A few belong to the round and to the fake socket.
     let allocations = allocations_of_reads(&mut server, &client);
     assert!(allocations < 10, "{allocations} allocations");
-    assert_eq!(server.executed, 2, "no read has needed a turn");
+    assert_eq!(server.executed, 0, "no read has needed a turn");
 }

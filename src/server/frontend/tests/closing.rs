@@ -39,7 +39,10 @@ fn a_client_that_does_not_close_is_disconnected() {
     let mut server = Server::start();
     let silent = server.connect("QUIT\n".to_owned() + &"x".repeat(9000));
     assert_eq!(server.read_to_close(&silent), "Success\n");
-    assert_eq!(server.frontend.common().usage.buffered_bytes, 0, "ignored requests are freed");
+    assert_eq!(
+        server.frontend.common.buffers.own_usage.buffered_bytes, 0,
+        "ignored requests are freed"
+    );
     server.assert_closes_after(&silent, FAREWELL_TIMEOUT);
 
     server.connect("QUIT\n").write(vec![b'x'; 65 << 20]);
@@ -101,7 +104,7 @@ fn requests_behind_the_last_one_are_not_executed() {
         let found = server.read_to_close(&client);
         let first = found.lines().next().expect("there is a reply");
         assert_eq!(found.lines().filter(|&line| line == first).count(), BEFORE + 1);
-        assert_eq!(server.host.data.keys(), 1, "{behind:?} was executed");
+        assert_eq!(server.data.keys(), 1, "{behind:?} was executed");
         client.hang_up();
         server.assert_all_closed();
     }
@@ -114,7 +117,7 @@ fn quit_without_a_reply_ends_the_connection() {
     let client = server.connect_resp();
     client.write("CLIENT REPLY OFF\r\nSET k v\r\nQUIT\r\nSET late v\r\n");
     assert_eq!(server.read_to_close(&client), "");
-    assert_eq!(server.host.data.keys(), 1);
+    assert_eq!(server.data.keys(), 1);
 }
 
 /// A client that has sent its last request still needs time to read the replies.
@@ -218,7 +221,7 @@ fn a_killed_client_is_unlisted_at_once_and_its_further_requests_are_ignored() {
     let list = server.ask(&operator, "CLIENT KILL ID 2\r\nCLIENT LIST");
     assert!(list.contains("id=1 ") && list.contains("resp=2") && !list.contains("id=2 "), "{list}");
     assert!(killed.is_closed());
-    assert_eq!(server.host.data.keys(), 0);
+    assert_eq!(server.data.keys(), 0);
 }
 
 /// Closing thousands of sockets in one round can take as long as an election timeout.
@@ -241,7 +244,7 @@ fn a_request_that_was_completed_during_a_long_turn_does_not_time_out() {
     let client = server.connect(&PING[..1]);
     client.write(&PING[1..]);
     let timeout = ClientLimits::default().partial_request_timeout;
-    server.host.now = server.host.now.map(|now| now + timeout);
+    server.node.instant = server.node.instant.map(|now| now + timeout);
     server.deliver(Output::Replies(Vec::new()));
     assert_eq!(server.read_all(&client), "\x01\0\0\0\0");
 }
@@ -251,7 +254,7 @@ fn a_client_of_an_open_sentinel_port_needs_no_login_to_stay_connected() {
     for is_sentinel_open in [false, true] {
         let mut server = Server::with(ClientLimits { is_sentinel_open, ..ClientLimits::default() });
         let (_, local_address) = server.connect("").addresses();
-        server.frontend.set_sentinel_addresses(vec![local_address]);
+        server.frontend.common.sentinel_addresses = vec![local_address];
         let rules = vec![Rule::AddPassword(PasswordHash::of(b"right"))];
         let change = SecurityChange::SetUser { name: "default".to_owned(), rules };
         server.deliver(Output::Users(Users::default().changed(1, &change).unwrap().into()));

@@ -1,8 +1,8 @@
 //! TLS on sockets that fill up at a known byte, and with a clock that the test moves.
 
-use std::time::Duration;
-
 use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
 
 use super::fake::{End, RESP_PING, Server};
 use crate::server::frontend::net::connection::FIRST_LINE_TIMEOUT;
@@ -15,14 +15,20 @@ fn start() -> (Server, Trust) {
 }
 
 fn start_with(worker: Worker) -> (Server, Trust) {
+    let (tls, trust) = self_signed();
+    let mut server = Server::start();
+    server.frontend.offer_tls(tls, worker);
+    (server, trust)
+}
+
+/// Generates the certificate of a node that accepts only TLS, and the trust of its clients.
+pub fn self_signed() -> (Arc<Tls>, Trust) {
     let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(&file, own.cert.pem() + &own.signing_key.serialize_pem()).unwrap();
     let path = || Some(file.path().to_owned());
     let flags = TlsFlags { tls_cert: path(), tls_key: path(), tls_ca: None, tls: TlsMode::Only };
-    let mut server = Server::start();
-    server.frontend.offer_tls(Tls::load(flags).unwrap().unwrap(), worker);
-    (server, Trust::authority(&file).unwrap())
+    (Tls::load(flags).unwrap().unwrap(), Trust::authority(&file).unwrap())
 }
 
 /// Sends requests together with the last message of the handshake.
@@ -49,7 +55,7 @@ fn the_last_encrypted_bytes_wait_for_room_in_the_socket() {
         let mut data = vec![];
         for is_full in [true, false] {
             server.settle();
-            assert_eq!(server.frontend.common().usage.buffered_bytes > 0, is_full);
+            assert_eq!(server.frontend.common.buffers.own_usage.buffered_bytes > 0, is_full);
             session.decrypt(&client.read_bytes(), &mut data).unwrap();
         }
         assert!(data.len() > 1 << 20 && data.ends_with(end.as_bytes()));
@@ -73,7 +79,7 @@ fn stalled_handshakes_and_slow_readers_time_out() {
     server.assert_closes_after(&client, FIRST_LINE_TIMEOUT);
 
     // The reply takes more than a quarter of the budget.
-    server.frontend.common().limits.buffers_total_bytes = 16 << 20;
+    server.frontend.common.limits.buffers_total_bytes = 16 << 20;
     server.set("k", 8 << 20);
     let (client, _) = connect(&mut server, &trust, "GET k\r\n");
     server.assert_closes_after(&client, ClientLimits::default().slow_reader_timeout);
@@ -94,9 +100,9 @@ fn half_a_record_times_out_and_every_end_has_an_alert() {
     let timeout = ClientLimits::default().partial_request_timeout;
     for sent in [1, 5, 20] {
         let (client, mut session) = connect(&mut server, &trust, "");
-        server.frontend.common().limits.idle_timeout = Duration::ZERO;
+        server.frontend.common.limits.idle_timeout = Duration::ZERO;
         server.wait(2 * timeout);
-        server.frontend.common().limits.idle_timeout = timeout;
+        server.frontend.common.limits.idle_timeout = timeout;
         let mut records = vec![];
         for _ in 0..2 {
             session.encrypt(b"PING\r\n", &mut records).unwrap();
@@ -116,7 +122,7 @@ fn half_a_record_times_out_and_every_end_has_an_alert() {
 #[test]
 fn a_client_beyond_the_limit_learns_the_reason_through_tls() {
     let (mut server, trust) = start();
-    server.frontend.common().limits.connections = 0;
+    server.frontend.common.limits.connections = 0;
     let stalled = server.connect([0x16, 3, 1]);
     let refused = connect(&mut server, &trust, "");
     server.settle();

@@ -1,26 +1,28 @@
-//! A front end whose sockets are buffers, and whose router is a state machine that executes
-//! requests at once.
+//! A front end whose sockets are buffers. The test takes its turns, in which a state machine executes
+//! the requests at once.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use rand::rngs::Xoshiro256PlusPlus;
+use rand::seq::SliceRandom;
 
+use super::lone_node::LoneNode;
 use crate::acl::AuthContext;
 use crate::fsm::{self, Action, Fsm, Proposal};
-use crate::replica::group::{Counts, Input, ReadPermit, Ticket};
+use crate::raft::Time;
+use crate::replica::group::{Input, Ticket};
+use crate::replica::router::Hold;
 use crate::request::client_command::Tally;
 use crate::request::shards::{Order, answer};
-use crate::request::{
-    Availability, Batch, Command, Condition, Expiry, Key, MemoryLimit, Reply, Request,
-};
+use crate::request::{Batch, Command, Consistency, Key, Reply, Request};
 use crate::server::frontend::{
-    ClientLimits, Frontend, Host, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
-    Wake,
+    ClientLimits, Frontend, LISTENERS, NumberedSocket, Output, Readiness, Socket, Sockets,
 };
 
 /// A socket is full once its client has this many unread bytes.
@@ -44,6 +46,24 @@ pub struct Wire {
     has_node_hung_up: bool,
     /// The calls on all sockets: `r` for a read and `w` for a write.
     calls: Arc<Mutex<String>>,
+    /// The number of calls on this socket that I/O threads have made.
+    pub pooled_calls: usize,
+    /// The place of its last write among all calls.
+    pub last_send: usize,
+    /// Whether each write takes a while.
+    pub is_slow: bool,
+}
+
+impl Wire {
+    /// Notes a call, and returns its place among all calls.
+    fn note_call(&mut self, kind: char) -> usize {
+        let is_pooled = thread::current().name().is_some_and(|name| name.starts_with("io-"));
+        self.pooled_calls += usize::from(is_pooled);
+
+        let mut calls = self.calls.lock().unwrap();
+        calls.push(kind);
+        calls.len()
+    }
 }
 
 /// One end of a connection. The test has one, and the node has the other until it closes it.
@@ -102,7 +122,7 @@ impl Socket for End {
 
     fn receive(&mut self, input: &mut BytesMut, most: usize) -> io::Result<usize> {
         let mut wire = self.wire();
-        wire.calls.lock().unwrap().push('r');
+        wire.note_call('r');
         match wire.requests.len().min(most) {
             _ if wire.is_reset => Err(ErrorKind::ConnectionReset.into()),
             0 if !wire.has_hung_up => Err(ErrorKind::WouldBlock.into()),
@@ -120,7 +140,10 @@ impl Socket for End {
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let mut wire = self.wire();
-        wire.calls.lock().unwrap().push('w');
+        if wire.is_slow {
+            thread::sleep(Duration::from_millis(20));
+        }
+        wire.last_send = wire.note_call('w');
         match bytes.len().min(SOCKET_BYTES - wire.replies.len()) {
             _ if wire.is_reset => Err(ErrorKind::BrokenPipe.into()),
             0 => Err(ErrorKind::WouldBlock.into()),
@@ -147,7 +170,8 @@ pub struct FakeSockets {
     /// The results of the next calls of `accept`.
     pub backlog: VecDeque<io::Result<End>>,
     has_new_clients: bool,
-    pub is_woken: Arc<AtomicBool>,
+    /// Shuffles the reports of each poll. Without it, they have the order of the connections.
+    pub order: Option<Xoshiro256PlusPlus>,
     accepted: BTreeMap<u64, End>,
 }
 
@@ -166,7 +190,11 @@ impl Sockets for FakeSockets {
         if std::mem::take(&mut self.has_new_clients) {
             report(LISTENERS, Readiness::default());
         }
-        for (&id, end) in &self.accepted {
+        let mut ends = Vec::from_iter(&self.accepted);
+        if let Some(rng) = &mut self.order {
+            ends.shuffle(rng);
+        }
+        for (&id, end) in ends {
             let mut wire = end.wire();
             let readiness = Readiness {
                 is_readable: !wire.requests.is_empty(),
@@ -182,14 +210,9 @@ impl Sockets for FakeSockets {
         Ok(())
     }
 
-    fn wake(&self) -> Wake {
-        let is_woken = Arc::clone(&self.is_woken);
-        Arc::new(move || is_woken.store(true, Ordering::Relaxed))
-    }
-
-    fn accept(&mut self, next_id: impl FnOnce() -> u64) -> io::Result<Option<NumberedSocket>> {
+    fn accept(&mut self) -> io::Result<Option<NumberedSocket>> {
         let Some(end) = self.backlog.pop_front().transpose()? else { return Ok(None) };
-        let id = next_id();
+        let id = self.accepted.len() as u64 + 1;
         self.accepted.insert(id, End(Arc::clone(&end.0)));
         Ok(Some((id, Box::new(end))))
     }
@@ -199,70 +222,12 @@ impl Sockets for FakeSockets {
     }
 }
 
-pub struct FakeHost {
-    /// The time. `None` stands for the real clock.
-    pub now: Option<Instant>,
-    /// Whether reads are served without a turn.
-    pub has_lease: bool,
-    pub has_shards: bool,
-    /// Number of reads that came with a new permit.
-    pub new_permits: usize,
-    pub data: Fsm,
-    pub availability: Availability,
-    pub memory: MemoryLimit,
-}
-
-impl Host for FakeHost {
-    fn now(&self) -> Instant {
-        self.now.unwrap_or_else(Instant::now)
-    }
-
-    fn seed(&self) -> u64 {
-        1
-    }
-
-    fn counts(&self) -> Counts {
-        Counts { loads_snapshot: self.availability == Availability::Loading, ..Counts::default() }
-    }
-
-    fn has_shards(&self) -> bool {
-        self.has_shards
-    }
-
-    fn is_caught_up(&self) -> bool {
-        self.availability != Availability::Loading
-    }
-
-    fn memory_limit(&self) -> MemoryLimit {
-        self.memory
-    }
-
-    fn availability(&self) -> Availability {
-        self.availability
-    }
-
-    fn read(
-        &mut self,
-        permit: &mut ReadPermit,
-        _: u64,
-        request: &Request,
-        _: &AuthContext,
-    ) -> Option<Reply> {
-        let Request::Run { batch, .. } = request else { return None };
-        if batch.is_write() || matches!(permit, ReadPermit::Denied) {
-            return None;
-        }
-        if !self.has_lease {
-            self.new_permits += 1;
-            *permit = ReadPermit::Denied;
-        }
-        self.has_lease.then(|| self.data.query(batch, 0))
-    }
-}
-
 pub struct Server {
     pub frontend: Frontend<FakeSockets>,
-    pub host: FakeHost,
+    /// The front end sees this node, but its router gets no input.
+    pub node: LoneNode,
+    /// The data for the requests that take a turn.
+    pub data: Fsm,
     /// The calls on all sockets: `r` for a read and `w` for a write.
     pub calls: Arc<Mutex<String>>,
     /// Number of requests that were executed in turns.
@@ -276,31 +241,43 @@ impl Server {
 
     /// The text protocol gets its lines without a wait, so that no time has to pass for them.
     pub fn with(limits: ClientLimits) -> Self {
-        let [server] = Self::several(limits);
-        server
-    }
-
-    /// Starts the front ends of one node. Each has data of its own.
-    pub fn several<const N: usize>(limits: ClientLimits) -> [Self; N] {
         let limits = ClientLimits { plain_lines_wait: Duration::ZERO, ..limits };
-        let sockets = (0..N).map(|_| FakeSockets::default()).collect();
-        let mut all = Frontend::for_each(sockets, &limits, 1);
-        [(); N].map(|()| Self::of(all.remove(0)))
+        let mut frontend = Frontend::new(FakeSockets::default(), &limits, 1).unwrap();
+        frontend.set_request_timeout(REQUEST_TIMEOUT);
+
+        // With a hold, every read takes a turn.
+        let mut node = LoneNode::leading();
+        node.router.set_hold(Some(Hold::WaitUntil(Time::ZERO)));
+        let data = Fsm::new(fsm::Limits::default());
+        Self { frontend, node, data, calls: Arc::default(), executed: 0 }
     }
 
-    fn of(mut frontend: Frontend<FakeSockets>) -> Self {
-        frontend.set_request_timeout(REQUEST_TIMEOUT);
-        let data = Fsm::new(fsm::Limits::default());
-        let host = FakeHost {
-            now: Some(Instant::now()),
-            has_lease: false,
-            has_shards: false,
-            new_permits: 0,
-            memory: MemoryLimit::default(),
-            data,
-            availability: Availability::Serving,
-        };
-        Self { frontend, host, calls: Arc::default(), executed: 0 }
+    /// Lets the front end read from the router without a turn. The router has only what
+    /// [`Self::store_in_router`] has given it.
+    pub fn serve_reads_at_once(&mut self) {
+        self.node.router.set_hold(None);
+    }
+
+    /// Applies writes to the router's data, and to the data for the turns.
+    pub fn store_in_router(&mut self, commands: Vec<Command>) {
+        let batch = Batch::all(commands);
+        self.run(batch.clone());
+
+        let ticket = Ticket { connection: 999, number: 0 };
+        let request = Request::Run { batch, consistency: Consistency::Linearizable, session: None };
+        let mut inputs = vec![Input::Request { ticket, request, auth: AuthContext::default() }];
+        for _ in 0..1000 {
+            let effects = self.node.turn(std::mem::take(&mut inputs));
+            if let [(_, reply)] = &effects.replies[..] {
+                return assert!(matches!(reply, Reply::Answers(_)), "{reply:?}");
+            }
+        }
+        panic!("the write has no reply");
+    }
+
+    /// The time of the front end.
+    pub fn now(&self) -> Instant {
+        self.node.instant.expect("the clock is simulated")
     }
 
     /// Connects a client that has sent these bytes. The node hasn't noticed it yet.
@@ -326,15 +303,15 @@ impl Server {
     }
 
     pub fn poll(&mut self) {
-        self.frontend.poll(&mut self.host).unwrap();
+        self.node.lend(|node| self.frontend.poll(node)).unwrap();
     }
 
     pub fn deliver(&mut self, output: Output) {
-        self.frontend.deliver([output], &mut self.host);
+        self.node.lend(|node| self.frontend.deliver([output], node));
     }
 
     fn run(&mut self, batch: Batch) -> Reply {
-        let data = &mut self.host.data;
+        let data = &mut self.data;
         if !batch.is_write() {
             return data.query(&batch, 0);
         }
@@ -346,9 +323,7 @@ impl Server {
     pub fn set(&mut self, name: impl ToString, bytes: usize) {
         let key = Key::new(name.to_string());
         let value = Bytes::from(vec![b'v'; bytes]);
-        let expiry = Expiry::Never;
-        let condition = Condition::Always;
-        self.run(Batch::of(Command::Set { key, value, expiry, condition }));
+        self.run(Batch::of(Command::set(key, value)));
     }
 
     /// Begins a turn and returns the requests that have arrived.
@@ -363,12 +338,17 @@ impl Server {
         };
         let mut inputs = Vec::new();
         self.frontend.take_inputs(&mut inputs);
-        self.frontend.renew_budget();
         inputs.into_iter().filter_map(request).collect()
     }
 
     /// Ends a turn with the replies to these requests.
     pub fn reply_to(&mut self, requests: Vec<(Ticket, Request)>) {
+        let replies = self.execute(requests);
+        self.deliver(Output::Replies(replies));
+    }
+
+    /// Returns the replies to these requests.
+    pub fn execute(&mut self, requests: Vec<(Ticket, Request)>) -> Vec<(Ticket, Reply)> {
         self.executed += requests.len();
         let reply = |(ticket, request)| match request {
             Request::Run { batch, .. } => (ticket, self.run(batch)),
@@ -379,8 +359,7 @@ impl Server {
             }
             other => panic!("{other:?}"),
         };
-        let replies = requests.into_iter().map(reply).collect();
-        self.deliver(Output::Replies(replies));
+        requests.into_iter().map(reply).collect()
     }
 
     /// Takes a turn and returns the tickets of its requests.
@@ -406,8 +385,8 @@ impl Server {
     /// Lets time pass. The front end runs at its end only if it has asked to be woken by then.
     pub fn wait(&mut self, time: Duration) {
         self.settle();
-        self.host.now = Some(self.host.now() + time);
-        if self.frontend.wake_at().is_some_and(|at| at <= self.host.now()) {
+        self.node.instant = Some(self.now() + time);
+        if self.frontend.wake_at().is_some_and(|at| at <= self.now()) {
             self.settle();
         }
     }
@@ -448,12 +427,13 @@ impl Server {
         self.settle();
         assert_eq!(self.frontend.wake_at(), None);
 
-        let common = self.frontend.common();
-        assert_eq!((self.frontend.shared.connection_count(), common.usage.buffered_bytes), (0, 0));
+        let common = &self.frontend.common;
+        assert_eq!(self.frontend.connection_count(), 0);
         assert!(common.clients.is_empty() && common.blocked.is_empty());
-        assert_eq!(self.frontend.shared.budget.shared_parts.bytes(), 0);
-        let budget = &self.frontend.shared.budget;
+
+        let budget = &common.buffers;
+        assert_eq!((budget.own_usage.buffered_bytes, budget.shared_parts.bytes()), (0, 0));
         assert_eq!(budget.free_bytes(), budget.total_bytes);
-        assert!(budget.waitlist.lock().is_empty() && budget.waitlist.lock().exempt.is_none());
+        assert!(budget.waitlist.is_empty() && budget.waitlist.exempt.is_none());
     }
 }

@@ -3,8 +3,11 @@
 use std::time::Duration;
 
 use super::fake::{End, Server};
+use super::lone_node::LoneNode;
+use crate::fsm::{Fsm, Limits};
 use crate::replica::group::Input;
-use crate::request::{Availability, ErrorKind, Reply};
+use crate::replica::router::Hold;
+use crate::request::{ErrorKind, Reply};
 use crate::server::frontend::Output;
 use crate::server::frontend::pipeline::fence::{LONGEST_FENCE, PIPELINE_PAUSE};
 
@@ -28,12 +31,11 @@ fn after_failure(commands: &str, error: Reply) -> (Server, End) {
 
 /// Lets time pass, and refuses all new requests. Returns whether the fence was lifted.
 fn is_lifted_after(server: &mut Server, time: Duration) -> bool {
-    server.host.now = server.host.now.map(|now| now + time);
+    server.node.instant = server.node.instant.map(|now| now + time);
     server.poll();
 
     let mut inputs = Vec::new();
     server.frontend.take_inputs(&mut inputs);
-    server.frontend.renew_budget();
     let refusal = |input: &Input| match input {
         Input::Request { ticket, .. } => Some((*ticket, no_leader())),
         _ => None,
@@ -73,7 +75,7 @@ fn the_last_reply_of_a_pipeline_waits_until_the_client_has_paused() {
     assert!(!is_lifted_after(&mut server, PIPELINE_PAUSE - MOMENT));
     assert_eq!(client.read(), "-BUSY none\r\n");
 
-    assert_eq!(server.frontend.wake_at(), server.host.now.map(|now| now + MOMENT));
+    assert_eq!(server.frontend.wake_at(), server.node.instant.map(|now| now + MOMENT));
     assert!(is_lifted_after(&mut server, MOMENT));
     assert_eq!(client.read(), "-BUSY none\r\n");
 }
@@ -81,7 +83,7 @@ fn the_last_reply_of_a_pipeline_waits_until_the_client_has_paused() {
 #[test]
 fn the_last_reply_waits_also_if_its_read_needs_no_turn() {
     let (mut server, client) = after_failure("SET a 1\r\nSET b 1\r\n", no_leader());
-    server.host.has_lease = true;
+    server.serve_reads_at_once();
     assert_eq!(server.ask(&client, "GET a"), "-BUSY none\r\n".repeat(2));
     assert_eq!(server.executed, 0);
     assert!(is_lifted_after(&mut server, PIPELINE_PAUSE));
@@ -141,10 +143,12 @@ fn no_error_of_a_pipeline_invites_a_retry() {
     server.wait(PIPELINE_PAUSE);
     assert_eq!(client.read(), "-BUSY moving\r\n".repeat(2));
 
-    for (availability, code) in
-        [(Availability::Lagging, "-LOADING "), (Availability::NoLeader, "-MASTERDOWN ")]
+    let mut refusing = LoneNode::leading();
+    refusing.router.set_hold(Some(Hold::Refuse));
+    for (node, code) in
+        [(LoneNode::loading(Fsm::new(Limits::default())), "-LOADING "), (refusing, "-MASTERDOWN ")]
     {
-        server.host.availability = availability;
+        server.node.router = node.router;
         let text = server.ask(&client, "PING").strip_prefix(code).unwrap().to_owned();
         assert_eq!(server.ask(&client, "SET a 1\r\nPING"), format!("+OK\r\n-BUSY {text}"));
     }
@@ -154,7 +158,7 @@ fn no_error_of_a_pipeline_invites_a_retry() {
 fn a_ping_in_a_transaction_that_has_run_invites_no_retry() {
     let mut server = Server::start();
     let client = server.connect_resp();
-    server.host.availability = Availability::Lagging;
+    server.node.router = LoneNode::loading(Fsm::new(Limits::default())).router;
     let replies = server.ask(&client, "MULTI\r\nINCR a\r\nPING\r\nEXEC");
     assert!(replies.contains("*2\r\n:1\r\n-BUSY "), "{replies}");
 }

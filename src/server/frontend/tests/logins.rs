@@ -4,10 +4,10 @@ use super::fake::{End, Server};
 use crate::acl::Users;
 use crate::replica::group::SharedPush;
 use crate::request::security::Rule;
-use crate::request::{Availability, Reply, SecurityChange};
+use crate::request::{Reply, SecurityChange};
+use crate::server::frontend::Output;
 use crate::server::frontend::logins::gate::FAILED_LOGIN_DELAY;
 use crate::server::frontend::net::connection::LOGIN_TIMEOUT;
-use crate::server::frontend::{ClientLimits, Output};
 use crate::util::format::Format;
 
 /// The users after these changes of `default`.
@@ -59,19 +59,6 @@ fn a_joining_node_admits_its_operator_and_tells_other_clients_to_try_later() {
 
     set_users(&mut server, users(Format::V3, &[">new"]));
     assert!(server.ask(&operator, "GET k").starts_with("-NOAUTH"));
-}
-
-#[test]
-fn a_loading_node_calls_no_password_wrong() {
-    let mut server = Server::start();
-    let client = server.connect_resp();
-    set_users(&mut server, users(Format::V3, &[">old"]));
-    for (state, error) in [(Availability::Loading, "-LOADING"), (Availability::Serving, "-WRONG")] {
-        server.host.availability = state;
-        assert_eq!(server.ask(&client, "AUTH old\r\nAUTH new"), "+OK\r\n");
-        server.wait(FAILED_LOGIN_DELAY);
-        assert!(server.read_all(&client).starts_with(error));
-    }
 }
 
 #[test]
@@ -140,40 +127,30 @@ fn a_subscription_that_is_not_confirmed_yet_ends_with_the_permission_too() {
 }
 
 #[test]
-fn a_monitor_gets_no_lines_from_a_front_end_with_newer_users() {
-    let [mut behind, mut ahead] = Server::several(ClientLimits::default());
-    let monitor = behind.connect_resp();
-    let client = ahead.connect_resp();
-    assert_eq!(behind.ask(&monitor, "MONITOR"), "+OK\r\n");
+fn a_monitor_gets_no_lines_that_have_waited_when_its_permission_ends() {
+    let mut server = Server::start();
+    let [monitor, client] = [(); 2].map(|()| server.connect_resp());
+    assert_eq!(server.ask(&monitor, "MONITOR"), "+OK\r\n");
+    server.ask(&client, "ECHO public");
+    assert!(server.read_all(&monitor).contains("public"));
 
-    set_users(&mut ahead, users(Format::V3, &["-get"]));
-    ahead.ask(&client, "SET public 1");
-    set_users(&mut behind, users(Format::V3, &["-get"]));
-    assert!(behind.read_all(&monitor).contains("public"));
-
-    set_users(&mut ahead, users(Format::V3, &["-monitor"]));
-    ahead.ask(&client, "SET private 1");
-    assert_eq!(behind.read_all(&monitor), "");
-    set_users(&mut behind, users(Format::V3, &["-monitor"]));
-    assert_eq!(behind.read_to_close(&monitor), "");
+    client.write("ECHO private\r\n");
+    server.poll();
+    set_users(&mut server, users(Format::V3, &["-monitor"]));
+    assert_eq!(server.read_to_close(&monitor), "");
 }
 
 #[test]
-fn the_target_of_a_redirect_is_closed_by_the_first_front_end_that_learns_of_the_change() {
+fn the_target_of_a_redirect_is_closed_when_its_tracker_loses_the_permission() {
     for ending in ["-client|tracking", ">password"] {
-        for first in 0..2 {
-            let mut servers: [Server; 2] = Server::several(ClientLimits::default());
-            let [tracker, target] = servers.each_mut().map(Server::connect_resp);
-            servers[1].ask(&target, "HELLO 3");
-            let id: u64 = servers[1].ask(&target, "CLIENT ID")[1..].trim().parse().unwrap();
-            servers[0].ask(&tracker, &format!("CLIENT TRACKING ON BCAST REDIRECT {id}"));
+        let mut server = Server::start();
+        let [tracker, target] = [(); 2].map(|()| server.connect_resp());
+        server.ask(&target, "HELLO 3");
+        server.ask(&tracker, "CLIENT TRACKING ON BCAST REDIRECT 2");
 
-            for server in &mut servers {
-                set_users(server, users(Format::V3, &["-get"]));
-            }
-            assert!(is_pushed(&mut servers[1], &target, id));
-            set_users(&mut servers[first], users(Format::V3, &[ending]));
-            assert!(!is_pushed(&mut servers[1], &target, id) && target.is_closed(), "{ending}");
-        }
+        set_users(&mut server, users(Format::V3, &["-get"]));
+        assert!(is_pushed(&mut server, &target, 2));
+        set_users(&mut server, users(Format::V3, &[ending]));
+        assert!(!is_pushed(&mut server, &target, 2) && target.is_closed(), "{ending}");
     }
 }

@@ -17,7 +17,7 @@ fn pushes(prefix: &str, count: usize) -> String {
 /// Returns a server that has read a pipeline and decoded only a part, and whose socket has failed.
 fn with_failed_socket(pipeline: &str) -> (Server, End) {
     let mut server = Server::with(ClientLimits { pipeline_requests: 2, ..ClientLimits::default() });
-    server.host.data.apply_format(1, Format::NEWEST, None);
+    server.data.apply_format(1, Format::NEWEST, None);
     let client = server.connect_resp();
     client.write(pipeline);
     server.poll();
@@ -30,9 +30,9 @@ fn with_failed_socket(pipeline: &str) -> (Server, End) {
 fn a_failed_socket_ends_only_the_replies() {
     let transaction = "WATCH a0\r\nMULTI\r\nSET done 1\r\nEXEC\r\nSET incomplete 1";
     let (mut server, _client) = with_failed_socket(&(pushes("a", 30) + transaction));
-    assert_eq!(server.frontend.shared.connection_count(), 1);
+    assert_eq!(server.frontend.connection_count(), 1);
     server.assert_all_closed();
-    assert_eq!(server.host.data.keys(), 31);
+    assert_eq!(server.data.keys(), 31);
 }
 
 #[test]
@@ -41,7 +41,7 @@ fn the_requests_of_a_failed_socket_continue_after_a_pause() {
     let (mut server, _client) = with_failed_socket(pipeline);
     server.wait(Duration::from_millis(200));
     server.assert_all_closed();
-    assert_eq!(server.host.data.keys(), 2);
+    assert_eq!(server.data.keys(), 2);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn the_requests_of_a_failed_socket_stop_before_a_blocking_command() {
         let (mut server, _client) =
             with_failed_socket(&(pushes("a", 5) + blocking + &pushes("b", 5)));
         server.assert_all_closed();
-        assert_eq!(server.host.data.keys(), 5, "{blocking}");
+        assert_eq!(server.data.keys(), 5, "{blocking}");
     }
 }
 
@@ -69,7 +69,7 @@ fn the_requests_of_a_failed_socket_stop_after_one_that_its_client_would_repeat()
         server.deliver(Output::Replies(vec![(last, Reply::Error(kind, reason.to_owned()))]));
         server.reply_to(requests);
         server.assert_all_closed();
-        assert_eq!(server.host.data.keys(), keys, "{reason}");
+        assert_eq!(server.data.keys(), keys, "{reason}");
     }
 }
 
@@ -82,7 +82,7 @@ fn the_requests_of_a_failed_socket_stop_after_a_timeout_or_a_kill() {
     // The process was paused, so the replies come before the timer.
     let (mut server, _client) = with_failed_socket(&pushes("a", 30));
     let requests = server.take_requests();
-    server.host.now = server.host.now.map(|now| now + REQUEST_TIMEOUT);
+    server.node.instant = server.node.instant.map(|now| now + REQUEST_TIMEOUT);
     server.reply_to(requests);
     assert!(server.take_requests().is_empty());
 

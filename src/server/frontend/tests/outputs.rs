@@ -145,8 +145,7 @@ fn the_order_to_close_ends_only_its_connection() {
 fn the_memory_limit_of_the_replica_is_shown() {
     let mut server = Server::start();
     let client = server.connect_resp();
-    server.host.memory.bytes = 300_000_000;
-    assert!(server.ask(&client, "CONFIG GET maxmemory").contains("300000000"));
+    assert!(server.ask(&client, "CONFIG GET maxmemory").contains(&(1 << 30).to_string()));
 }
 
 /// Celery doesn't wait for confirmations, and missed results behind changes that took a commit each.
@@ -215,7 +214,6 @@ fn a_paused_connection_is_resumed_once_its_client_has_taken_the_earlier_replies(
         for _ in 0..20 {
             server.poll();
             server.frontend.take_inputs(&mut inputs);
-            server.frontend.renew_budget();
         }
         inputs.retain(|input| !matches!(input, Input::Buffers(_)));
         inputs

@@ -9,9 +9,9 @@ use crate::server::frontend::net::connection::LOOK_AHEAD_TIMEOUT;
 
 /// Starts a server whose plain lines wait as they do on a node, and returns that time too.
 fn patient() -> (Server, Duration) {
-    let server = Server::start();
+    let mut server = Server::start();
     let wait = ClientLimits::default().plain_lines_wait;
-    server.frontend.common().limits.plain_lines_wait = wait;
+    server.frontend.common.limits.plain_lines_wait = wait;
     (server, wait)
 }
 
@@ -76,7 +76,7 @@ fn a_header_of_http_ends_a_connection_of_inline_commands() {
     let mut server = Server::start();
     let client = server.connect("ECHO a\r\nHost: b\r\nSET k v\r\n");
     assert!(server.read_to_close(&client).ends_with("a browser sent this line\r\n"));
-    assert_eq!(server.host.data.keys(), 0);
+    assert_eq!(server.data.keys(), 0);
 }
 
 #[test]

@@ -4,8 +4,11 @@ use std::io;
 use std::time::Duration;
 
 use super::fake::{RESP_PING, Server};
+use super::lone_node::LoneNode;
+use crate::fsm::{Fsm, Limits};
 use crate::replica::group::Input;
-use crate::request::{Availability, Command, Request};
+use crate::replica::router::Hold;
+use crate::request::{Command, Key, Request};
 use crate::server::frontend::net::connection::JAM_TIMEOUT;
 use crate::server::frontend::net::excess::REFUSAL_WAIT;
 use crate::server::frontend::net::rounds::CONNECTIONS_PER_ROUND;
@@ -28,12 +31,12 @@ fn accepting_continues_after_an_error_and_after_a_full_round() {
     }
 
     server.wait(ACCEPT_RETRY_DELAY / 2);
-    assert_eq!(server.frontend.shared.connection_count(), 0);
+    assert_eq!(server.frontend.connection_count(), 0);
     server.wait(ACCEPT_RETRY_DELAY / 2);
-    assert_eq!(server.frontend.shared.connection_count(), ACCEPTS_PER_ROUND);
-    assert_eq!(server.frontend.wake_at(), server.host.now);
+    assert_eq!(server.frontend.connection_count(), ACCEPTS_PER_ROUND);
+    assert_eq!(server.frontend.wake_at(), server.node.instant);
     server.wait(Duration::ZERO);
-    assert_eq!(server.frontend.shared.connection_count(), ACCEPTS_PER_ROUND + 1);
+    assert_eq!(server.frontend.connection_count(), ACCEPTS_PER_ROUND + 1);
 }
 
 #[test]
@@ -95,7 +98,7 @@ fn all_received_requests_are_read_before_the_first_reply_is_written() {
 #[test]
 fn with_shards_a_pipeline_is_executed_no_faster_than_its_replies_are_read() {
     let mut server = Server::start();
-    server.host.has_shards = true;
+    server.node.router = LoneNode::loading(Fsm::one_of_two_shards()).router;
     server.set("k", (1 << 20) - 1);
     let client = server.connect("GET k\n".repeat(500));
     for read in 0..500 {
@@ -133,10 +136,9 @@ fn commands_without_a_reply_use_up_the_budget() {
 /// Starts a server that has a lease, and this many keys. Their names are numbers.
 fn leader(keys: u32, value_bytes: usize) -> Server {
     let mut server = Server::start();
-    server.host.has_lease = true;
-    for number in 0..keys {
-        server.set(number, value_bytes);
-    }
+    server.serve_reads_at_once();
+    let set = |number: u32| Command::set(Key::new(number.to_string()), vec![b'v'; value_bytes]);
+    server.store_in_router((0..keys).map(set).collect());
     server
 }
 
@@ -156,12 +158,13 @@ fn reads_are_answered_without_a_turn() {
 fn reads_that_arrive_later_get_a_new_permit() {
     let mut server = Server::start();
     let clients = [server.connect_resp(), server.connect_resp()];
+    server.node.clock_readings.set(0);
     for round in 1..=3 {
         for client in &clients {
             client.write("GET k\r\n");
         }
         server.settle();
-        assert_eq!(server.host.new_permits, 2 * round);
+        assert_eq!(server.node.clock_readings.get(), 2 * round);
     }
 }
 
@@ -177,9 +180,10 @@ fn a_read_behind_a_write_waits_for_a_turn() {
 /// Otherwise KEYS could take thousands of steps in a row, and other clients would have to wait for
 /// all of them.
 #[test]
-fn only_the_first_step_of_a_request_needs_no_turn() {
+fn each_further_step_of_a_request_needs_a_turn() {
     let mut server = leader(10_000, 1);
     server.connect("*2\r\n$4\r\nKEYS\r\n$1\r\n*\r\n");
+    assert_eq!(server.turn().len(), 1);
     let step = server.take_requests();
     let [(_, Request::Run { batch, .. })] = &step[..] else { panic!("{step:?}") };
     assert!(matches!(batch.commands[..], [Command::Scan { cursor: 1.., .. }]), "{batch:?}");
@@ -191,9 +195,9 @@ fn only_the_first_step_of_a_request_needs_no_turn() {
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn encoding_without_sending_uses_up_the_budget() {
     let mut server = leader(1, 16 << 20);
-    server.host.now = None;
+    server.node.instant = None;
     server.connect("HEAD /key/0 HTTP/1.1\r\nHost: n\r\n\r\n".repeat(10));
-    assert_eq!(server.frontend.common().budget, 0);
+    assert_eq!(server.frontend.common.budget, 0);
 }
 
 /// A read of a few bytes costs no budget, but ten thousand system calls would delay heartbeats.
@@ -201,7 +205,7 @@ fn encoding_without_sending_uses_up_the_budget() {
 fn a_round_serves_a_limited_number_of_connections() {
     let mut server = Server::start();
     let clients: Vec<_> = (0..3000).map(|_| server.dial("")).collect();
-    while server.frontend.shared.connection_count() < clients.len() {
+    while server.frontend.connection_count() < clients.len() {
         server.settle();
     }
 
@@ -231,7 +235,7 @@ fn a_pipeline_continues_behind_a_full_socket_when_the_budget_is_renewed() {
     client.write("SET a v\nSET b v\n");
     server.poll();
     let first = server.take_requests();
-    server.frontend.common().budget = 0;
+    server.frontend.common.budget = 0;
     server.reply_to(first);
     server.settle();
     assert_eq!(server.executed, 3);
@@ -256,7 +260,10 @@ fn a_client_may_send_its_whole_pipeline_before_it_reads() {
         client.hang_up();
         server.settle();
         assert!(client.wire().requests.is_empty(), "{pair:?}");
-        assert!(server.frontend.common().usage.buffered_bytes < limits.buffers_per_client_bytes());
+        assert!(
+            server.frontend.common.buffers.own_usage.buffered_bytes
+                < limits.buffers_per_client_bytes()
+        );
         assert_eq!(server.read_to_close(&client).len(), count * reply_bytes);
     }
 }
@@ -268,7 +275,7 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
     server.set("a", 1000);
     let client = server.connect("GET a\n".repeat(2 << 20));
     server.settle();
-    let held = server.frontend.common().usage.buffered_bytes;
+    let held = server.frontend.common.buffers.own_usage.buffered_bytes;
     // The last read and the replies to the last 1,024 requests come on top of the share.
     assert!((4 << 20..(5 << 20) + (256 << 10)).contains(&held), "{held}");
     server.wait(JAM_TIMEOUT - Duration::from_millis(1));
@@ -283,12 +290,14 @@ fn a_client_that_never_reads_is_read_only_up_to_its_share() {
 fn ping_tells_whether_the_node_can_serve() {
     let mut server = Server::start();
     let clients = [server.connect_resp(), server.connect("")];
-    for (availability, expected) in [
-        (Availability::Loading, "-LOADING "),
-        (Availability::NoLeader, "-MASTERDOWN "),
-        (Availability::Serving, "+PONG"),
+    let mut refusing = LoneNode::leading();
+    refusing.router.set_hold(Some(Hold::Refuse));
+    for (node, expected) in [
+        (LoneNode::loading(Fsm::new(Limits::default())), "-LOADING "),
+        (refusing, "-MASTERDOWN "),
+        (LoneNode::leading(), "+PONG"),
     ] {
-        server.host.availability = availability;
+        server.node.router = node.router;
         for reply in clients.each_ref().map(|client| server.ask(client, "PING")) {
             assert!(reply.starts_with(expected) && reply.ends_with("\r\n"), "{reply:?}");
         }

@@ -1,6 +1,5 @@
 //! Tests of clients that stall, and of the memory that they keep.
 
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,7 +23,7 @@ fn ask_without_reading(server: &mut Server, key: &str) -> End {
 }
 
 fn stalled_clients(server: &Server) -> usize {
-    server.frontend.shared().budget.stalled_clients.load(Relaxed)
+    server.frontend.common.buffers.stalled_clients
 }
 
 fn wait_seconds(server: &mut Server, seconds: u32) {
@@ -111,11 +110,11 @@ fn the_places_of_tiny_messages_count_for_each_receiver() {
     server.ask(&client, "PING");
     push_to(&mut server, &[1], &vec![b'x'; 3 << 20].into());
 
-    let before_bytes = server.frontend.common().usage.buffered_bytes;
+    let before_bytes = server.frontend.common.buffers.own_usage.buffered_bytes;
     for _ in 0..1000 {
         push_to(&mut server, &[1], &"x".into());
     }
-    assert!(server.frontend.common().usage.buffered_bytes > before_bytes + 30_000);
+    assert!(server.frontend.common.buffers.own_usage.buffered_bytes > before_bytes + 30_000);
 }
 
 #[test]

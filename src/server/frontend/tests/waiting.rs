@@ -87,7 +87,7 @@ fn a_pause_can_be_extended_and_ended() {
     assert_eq!(server.ask(&client, "GET k\r\nSET k v\r\nPING"), "$-1\r\n");
     server.ask(&operator, "CLIENT PAUSE 2000 WRITE\r\nCLIENT PAUSE 1 WRITE");
     server.wait(SECOND);
-    assert_eq!((client.read().len(), server.frontend.common().blocked.len()), (0, 1));
+    assert_eq!((client.read().len(), server.frontend.common.blocked.len()), (0, 1));
     server.wait(SECOND);
     assert_eq!(client.read(), "+OK\r\n+PONG\r\n");
 
@@ -95,7 +95,7 @@ fn a_pause_can_be_extended_and_ended() {
     assert_eq!(server.ask(&client, "GET k"), "");
     server.ask(&operator, "CLIENT UNPAUSE");
     assert_eq!(client.read(), "$1\r\nv\r\n");
-    assert!(server.frontend.common().blocked.is_empty());
+    assert!(server.frontend.common.blocked.is_empty());
     assert_eq!(server.ask(&operator, "SLOWLOG LEN"), ":0\r\n", "a paused request isn't slow");
 }
 
@@ -146,9 +146,9 @@ fn a_pause_of_another_node_is_answered_once_the_earlier_writes_have_ended() {
     // The replies of several shards may come in any order.
     assert_eq!(writes.len(), 2);
     while let Some(write) = writes.pop() {
-        assert!(server.frontend.common().inputs.is_empty());
+        assert!(server.frontend.common.inputs.is_empty());
         server.reply_to(vec![write]);
     }
-    let inputs = &server.frontend.common().inputs;
+    let inputs = &server.frontend.common.inputs;
     assert!(matches!(&inputs[..], [Input::ClientAnswer(NodeId(2), answer)] if answer.number == 7));
 }

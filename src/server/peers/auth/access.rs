@@ -30,7 +30,7 @@ pub struct Access {
     /// Whether the node has `--tls-client-ca`.
     pub(super) demands_client_certificates: bool,
     exposure: Exposure,
-    /// The users against which the front ends authorise clients, after the last turn.
+    /// The users against which the front end authorises clients, after the last turn.
     users_for_clients: RefCell<Arc<Users>>,
     /// The user and the password that the node was started with.
     pub credentials: Option<Credentials>,

@@ -2,8 +2,7 @@
 //!
 //! A worker stores the result and publishes it in one transaction. The waiter sends SUBSCRIBE, and
 //! reads the key on a second connection to the same node, without awaiting the confirmation. It has
-//! to get the value or the message. With I/O threads, that holds only after the confirmation, so
-//! the waiter then awaits it.
+//! to get the value or the message.
 
 use std::thread;
 use std::time::Duration;
@@ -92,18 +91,12 @@ impl Waiter<'_> {
         // the reply to ECHO shows that it has. Without this, a busy node could read GET first.
         self.subscriber.send(&[command!["ECHO", name], command!["SUBSCRIBE", name]]);
         self.subscriber.receive(Kind::Other, "ECHO").done()?;
-        let awaits_confirmation = self.run.plan.io_threads > 1;
-        if awaits_confirmation {
-            self.receive_confirmation(name)?;
-        }
 
         let value: Option<String> = self.reader.read(command!["GET", name]).reply()?;
         if !is_worker_first {
             self.worker.send(&announcement);
         }
-        if !awaits_confirmation {
-            self.receive_confirmation(name)?;
-        }
+        self.receive_confirmation(name)?;
         self.receive_commit(&announcement)?;
         let messages = self.end_task(name)?;
 

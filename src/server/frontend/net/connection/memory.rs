@@ -7,7 +7,6 @@
 //! fits the rule again, or when the connection can free nothing more by itself.
 
 use std::io;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::{Connection, HANG_UP_TIMEOUT};
@@ -83,7 +82,7 @@ impl Connection {
     /// Tells the pipeline how much the budget lets it hold in this round.
     #[inline]
     pub(super) fn renew_room(&mut self, cx: &ConnectionContext) {
-        let free_bytes = cx.shared.budget.free_bytes();
+        let free_bytes = cx.common.buffers.free_bytes();
         self.pipeline.room_bytes = most_bytes(self.memory.usage.counted_bytes, free_bytes);
     }
 
@@ -118,7 +117,7 @@ impl Connection {
         let wanted_bytes = self.wanted_input_bytes(1, cx);
         if wanted_bytes > present_bytes {
             let fits =
-                self.needed_for(wanted_bytes - present_bytes) <= cx.shared.budget.free_bytes();
+                self.needed_for(wanted_bytes - present_bytes) <= cx.common.buffers.free_bytes();
             if !fits && !self.is_exempt_for_input() {
                 self.memory.awaits_input = true;
                 self.memory.unread_since.get_or_insert(cx.now);
@@ -229,9 +228,9 @@ impl Connection {
             self.grant_reply(cx);
         }
 
-        let budget = &cx.shared.budget;
+        let budget = &cx.common.buffers;
         let counted_bytes = self.held_bytes().saturating_sub(ALWAYS_BYTES);
-        let fits = counted_bytes + budget.exempt_bytes.load(Relaxed) <= budget.free_bytes();
+        let fits = counted_bytes + budget.exempt_bytes <= budget.free_bytes();
         if fits || !self.frees_memory_by_itself(cx) {
             self.end_exemption(cx);
         }
@@ -252,8 +251,8 @@ impl Connection {
 
     fn end_exemption(&mut self, cx: &mut ConnectionContext) {
         if self.memory.exemption.take().is_some() {
-            cx.shared.budget.exempt_bytes.store(0, Relaxed);
-            cx.shared.budget.waitlist.lock().exempt = None;
+            cx.common.buffers.exempt_bytes = 0;
+            cx.common.buffers.waitlist.exempt = None;
         }
     }
 
@@ -273,7 +272,7 @@ impl Connection {
         };
 
         self.memory.is_in_waitlist = wanted_bytes.is_some();
-        let mut waitlist = cx.shared.budget.waitlist.lock();
+        let waitlist = &mut cx.common.buffers.waitlist;
         match wanted_bytes {
             Some(bytes) => waitlist.wait(cx.id, self.needed_for(bytes), cx.now),
             None => waitlist.leave(cx.id),
@@ -312,11 +311,10 @@ impl Connection {
         self.memory.has_stalled = has_stalled;
         cx.client().has_stalled = has_stalled;
 
-        let stalled_clients = &cx.shared.budget.stalled_clients;
         match has_stalled {
-            true => stalled_clients.fetch_add(1, Relaxed),
-            false => stalled_clients.fetch_sub(1, Relaxed),
-        };
+            true => cx.common.buffers.stalled_clients += 1,
+            false => cx.common.buffers.stalled_clients -= 1,
+        }
     }
 
     /// Updates this connection's part in the budget, before the end of its round.
@@ -342,14 +340,15 @@ impl Connection {
 
         if let Some(exemption) = self.memory.exemption {
             let exempt_bytes = exemption.bytes.min(self.held_bytes()).saturating_sub(ALWAYS_BYTES);
-            cx.shared.budget.exempt_bytes.store(exempt_bytes, Relaxed);
+            cx.common.buffers.exempt_bytes = exempt_bytes;
         }
     }
 
     #[inline]
     fn set_usage(&mut self, usage: BufferUsage, cx: &mut ConnectionContext) {
         if usage != self.memory.usage {
-            cx.replace_usage(self.memory.usage, usage);
+            cx.common.buffers.own_usage.remove(self.memory.usage);
+            cx.common.buffers.own_usage.add(usage);
             cx.client().own_bytes = usage.counted_bytes;
             self.memory.usage = usage;
         }
@@ -361,7 +360,7 @@ impl Connection {
         self.set_usage(BufferUsage::default(), cx);
         self.end_exemption(cx);
         if self.memory.is_in_waitlist {
-            cx.shared.budget.waitlist.lock().leave(cx.id);
+            cx.common.buffers.waitlist.leave(cx.id);
         }
     }
 
@@ -391,8 +390,8 @@ impl Connection {
         } else {
             return;
         }
-        cx.common.info.evicted_clients += 1;
-        cx.common.info.slow_readers += 1;
+        cx.common.records.counts.evicted_clients += 1;
+        cx.common.records.counts.slow_readers += 1;
         self.has_ended = true;
     }
 }

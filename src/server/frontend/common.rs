@@ -1,48 +1,55 @@
-//! The state that all connections of a front end have in common: the budget, the queue of inputs,
+//! The state that all connections have in common: the budget, the queue of inputs,
 //! the list of clients and the counters.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use bytes::Bytes;
 
-use super::buffers::BufferUsage;
+use super::budget::Budget;
 use super::client::Client;
 use super::limits::ClientLimits;
+use super::logins::failures::FailedLogins;
 use super::logins::gate::Logins;
 use super::pipeline::client_pause::ClientPause;
 use super::pipeline::read_waiters::ReadWaiters;
 use super::reports::metrics::Metrics;
+use super::reports::monitors::{MonitorStep, Monitors};
+use super::reports::named_clients::NamedClients;
 use super::reports::statistics::Statistics;
 use crate::acl::DisabledCommands;
 use crate::acl::exposure::Exposure;
+use crate::commands::context::time::later_than;
 use crate::protocol::http::HttpSettings;
-use crate::protocol::node_context::{ClientCounts, Pause};
-use crate::protocol::slow_log::LatencySettings;
-use crate::replica::group::{Counts, Input, SharedPush};
+use crate::protocol::node_context::Pause;
+use crate::protocol::node_view::Records;
+use crate::replica::group::{Input, SharedPush};
 use crate::request::Reply;
 use crate::request::event::MAX_PUSHED_BYTES;
+use crate::request::warnings::{Level, Warning};
 use crate::tls::Tls;
 use crate::types::Unblock;
 
 /// A value for each connection, by its number.
 pub type ByConnection<T> = hashbrown::HashMap<u64, T, foldhash::fast::FixedState>;
 
-/// The state of a front end that belongs to no single connection.
+/// The state of the front end that belongs to no single connection.
 #[derive(Default)]
 pub struct Common {
     /// Limits for each client, and for all clients together.
     pub limits: ClientLimits,
-    /// The queue to the ordering thread.
+    /// The queue to the router.
     pub inputs: Vec<Input>,
     /// The connections whose reads wait in their input.
     pub read_waiters: ReadWaiters,
     /// Work that clients may still cause before the next turn, in commands.
     pub budget: usize,
-    /// The memory of all its connections.
-    pub usage: BufferUsage,
+    /// The memory of all connections.
+    pub buffers: Budget,
     /// Bytes of unread messages at which a subscriber is closed, if that is more than by default.
     pub raised_subscriber_limit_bytes: Option<usize>,
     /// Connections for which something has happened since the last round.
@@ -61,14 +68,24 @@ pub struct Common {
     pub is_stopping: bool,
     /// Counts and durations for `/metrics`.
     pub metrics: Metrics,
-    /// The counts of the router at the last CONFIG RESETSTAT.
-    pub counts_at_reset: Counts,
-    /// The counts for INFO. The numbers of clients are filled in only when it reads them.
-    pub info: ClientCounts,
+    /// What commands show and change.
+    pub records: Records,
+    /// The server's warnings about this node's own settings and files, which each status gets.
+    warnings: Vec<Warning>,
+    /// The clients that have sent MONITOR.
+    pub monitors: Monitors,
+    /// The named connections of other nodes.
+    pub named: NamedClients,
     /// The first port for clients.
     pub port: u16,
-    /// A copy of the slow log's settings, because every request is compared with them.
-    pub latency: LatencySettings,
+    /// The id of the process.
+    pub process_id: u32,
+    /// The time of the start, in seconds since 1970.
+    pub started_s: u64,
+    /// The folder whose free space `/metrics` shows.
+    pub data_dir: Option<PathBuf>,
+    /// The last reply to TIME, in microseconds.
+    last_time_us: Cell<u64>,
     /// The time and the number of requests from which the next rate is calculated.
     rate_sample: Option<(Instant, u64)>,
     /// The figures about each command, for INFO.
@@ -85,6 +102,10 @@ pub struct Common {
     pub sentinel_addresses: Vec<SocketAddr>,
     /// The users, and the counts of logins.
     pub logins: Logins,
+    /// The failed logins that haven't been logged.
+    pub failed_logins: FailedLogins,
+    /// The time of the last warning about a client whose TLS has failed.
+    pub tls_warned_at: Option<Instant>,
     /// The commands that the node refuses.
     pub disabled_commands: DisabledCommands,
     /// The facts for protected mode.
@@ -102,7 +123,15 @@ pub struct Common {
 impl Common {
     /// Starts without clients. INFO and CONFIG GET show `port`.
     pub fn new(limits: ClientLimits, port: u16) -> Self {
-        Self { budget: limits.work_per_turn, limits, port, ..Self::default() }
+        Self {
+            budget: limits.work_per_turn,
+            buffers: Budget::new(limits.buffers_total_bytes),
+            limits,
+            port,
+            process_id: std::process::id(),
+            started_s: now_s(),
+            ..Self::default()
+        }
     }
 
     /// Takes the hard limit of `client-output-buffer-limit` for `pubsub`. It can only raise the
@@ -116,16 +145,17 @@ impl Common {
     /// Adds a client that has just connected.
     pub fn add_client(&mut self, id: u64, client: Client) {
         self.clients.insert(id, client);
-        self.info.connections += 1;
+        self.records.counts.connections += 1;
     }
 
     /// Calculates the requests per second again, if a second has passed.
     pub fn sample_rate(&mut self, now: Instant) {
         let (at, requests) = *self.rate_sample.get_or_insert((now, 0));
         if now >= at + Duration::from_secs(1) {
-            let count = self.info.requests.saturating_sub(requests);
-            self.info.requests_per_s = (count as f64 / (now - at).as_secs_f64()).round() as u64;
-            self.rate_sample = Some((now, self.info.requests));
+            let count = self.records.counts.requests.saturating_sub(requests);
+            self.records.counts.requests_per_s =
+                (count as f64 / (now - at).as_secs_f64()).round() as u64;
+            self.rate_sample = Some((now, self.records.counts.requests));
         }
     }
 
@@ -184,16 +214,62 @@ impl Common {
         client.is_killed = true;
         self.woken.push(id);
 
-        // A blocking command takes no element meanwhile. Even without one, this input makes a visitor
-        // hand over the client's last requests, so that no later one of another client passes them.
+        // A blocking command takes no element meanwhile.
         self.inputs.push(Input::Unblock(id, Unblock::Close));
     }
 
-    /// The counts for INFO.
-    pub fn client_counts(&self) -> ClientCounts {
-        let clients = self.clients.len() as u64;
-        let blocked_clients = self.blocked.len() as u64;
-        ClientCounts { clients, blocked_clients, ..self.info }
+    /// Passes on the lines that the monitors may get now.
+    #[cold]
+    pub fn feed_monitors(&mut self, is_caught_up: bool) {
+        for (id, step) in self.monitors.take_steps(is_caught_up) {
+            match step {
+                MonitorStep::Push(lines) => self.push(id, lines.into()),
+                MonitorStep::CatchUp => self.inputs.push(Input::CatchUp { connection: id }),
+                MonitorStep::Close => self.kill(id),
+            }
+        }
+    }
+
+    /// Adds microseconds to the cluster's time. They come from this machine's clock, so that two nodes
+    /// rarely name the same time.
+    pub fn time_us(&self, unix_ms: u64) -> u64 {
+        let own_us = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros());
+        let wanted_us = unix_ms.saturating_mul(1000).saturating_add(own_us % 1000);
+        self.last_time_us.update(|last_us| later_than(last_us, wanted_us));
+        self.last_time_us.get()
+    }
+
+    /// Replaces the server's warnings and notices.
+    pub fn set_warnings(&mut self, all: Vec<Warning>) {
+        let is_notice = |warning: &Warning| warning.row().level == Level::Notice;
+        (self.records.notices, self.warnings) = all.into_iter().partition(is_notice);
+    }
+
+    /// The server's warnings, without its notices.
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
+    /// Records the duration and the CPU time of a turn of the event loop.
+    pub fn note_turn(&mut self, took: Duration, on_cpu: Duration) {
+        self.metrics.longest_turn = self.metrics.longest_turn.max(took);
+        self.note_event("event-loop", took);
+        self.note_event("event-loop-cpu", on_cpu);
+    }
+
+    /// Records the time from the proposal of an entry to its application.
+    pub fn note_commit(&mut self, took: Duration) {
+        self.metrics.durations.commit.observe(took.as_secs_f64());
+        self.note_event("commit", took);
+    }
+
+    /// Records an event for LATENCY, if it took long enough.
+    #[inline]
+    pub fn note_event(&mut self, event: &'static str, took: Duration) {
+        let slow_log = &mut self.records.slow_log;
+        if slow_log.settings.is_event(took) {
+            slow_log.add_event(event, took, now_s());
+        }
     }
 
     /// Counts why a request was refused, if it was.
@@ -202,4 +278,14 @@ impl Common {
             self.metrics.count_refused(*kind);
         }
     }
+}
+
+/// Seconds since 1970.
+pub fn now_s() -> u64 {
+    now_ms() / 1000
+}
+
+/// Milliseconds since 1970.
+pub fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }

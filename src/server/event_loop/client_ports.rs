@@ -1,7 +1,9 @@
-//! The ports for clients, and the start of the front ends that serve them.
+//! The ports for clients, and the start of the front end that serves them.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+
+use siphasher::sip128::SipHasher13;
 
 use crate::os;
 use crate::server::config::Settings;
@@ -39,9 +41,9 @@ impl ClientPorts {
         self.usual.iter().chain(&self.cashe).chain(&self.cluster).chain(&self.sentinel)
     }
 
-    /// Opens the ports and creates the front ends. It starts the threads that accept clients, hash
+    /// Opens the ports and creates the front end. It starts the threads that accept clients, hash
     /// passwords, run TLS handshakes and reload the certificate.
-    pub fn open(self, settings: &Settings) -> Result<Vec<Frontend>, StartError> {
+    pub fn open(self, settings: &Settings) -> Result<Frontend, StartError> {
         let limits = &settings.clients;
         if !limits.keepalive.is_zero() {
             for listener in self.all() {
@@ -59,42 +61,43 @@ impl ClientPorts {
         let sentinel_addresses = addresses_of(&sentinel);
 
         let listeners = usual.into_iter().chain(cashe).chain(cluster).chain(sentinel).collect();
-        let sockets = TcpSockets::start(listeners, limits.io_threads, os::lower_priority)?;
-        let port = address::port_of(&settings.advertise);
-        let mut frontends = Frontend::for_each(sockets, limits, port);
+        let sockets = TcpSockets::start(listeners, random_id(), os::lower_priority)?;
+        let hasher = Worker::start("passwords", os::lower_priority, sockets.reporter())?;
+        let mut frontend = Frontend::new(sockets, limits, address::port_of(&settings.advertise))?;
 
-        let shared = Arc::clone(frontends[0].shared());
-        let dir = settings.data_dir.clone();
-        shared.disk_space.get_or_init(|| Box::new(move || os::disk_space(&dir)));
-        shared.spread_ids(platform::random_u128() as u64);
+        let common = &mut frontend.common;
+        common.cashe_addresses = cashe_addresses;
+        common.cluster_addresses = cluster_addresses;
+        common.sentinel_addresses = sentinel_addresses;
+        common.peer_address = settings.peer_advertise.clone();
+        common.data_dir = Some(settings.data_dir.clone());
+        common.request_timeout = settings.request_timeout;
+        common.records.slow_log.set_settings(settings.tunables.latency);
+        common.set_subscriber_limit(settings.tunables.clients.subscriber_limit_bytes);
 
-        // All front ends share one thread that hashes passwords. So more front ends don't let an
-        // attacker guess passwords faster.
-        let reporters: Vec<_> =
-            frontends.iter().map(|frontend| frontend.sockets().reporter()).collect();
-        let report = move |id| reporters[shared.front_end_of(id)](id);
-        let hasher = Worker::start("passwords", os::lower_priority, report)?;
-
-        for frontend in &mut frontends {
-            frontend.set_up_logins(hasher.clone(), platform::random_u128(), settings.http.clone());
-            frontend.set_request_timeout(settings.request_timeout);
-            frontend.set_peer_address(&settings.peer_advertise);
-            frontend.set_cashe_addresses(cashe_addresses.clone());
-            frontend.set_cluster_addresses(cluster_addresses.clone());
-            frontend.set_sentinel_addresses(sentinel_addresses.clone());
-            if let Some(tls) = settings.tls.clone() {
-                // With a lower priority, no client could connect to a busy node.
-                let keep_priority = || ();
-                let worker = Worker::start("tls", keep_priority, frontend.sockets().reporter())?;
-                frontend.offer_tls(tls, worker);
-            }
-        }
+        common.logins.worker = hasher;
+        common.logins.tagger = SipHasher13::new_with_key(&platform::random_u128().to_le_bytes());
+        common.http = Arc::new(settings.http.clone());
+        common.disabled_commands = settings.disabled_commands();
+        common.exposure = settings.exposure.clone();
+        common.records.guards = settings.guards();
 
         if let Some(tls) = &settings.tls {
+            // With a lower priority, no client could connect to a busy node.
+            let keep_priority = || ();
+            let worker = Worker::start("tls", keep_priority, frontend.sockets.reporter())?;
+            frontend.offer_tls(Arc::clone(tls), worker);
             tls.watch()?;
         }
-        Ok(frontends)
+        Ok(frontend)
     }
+}
+
+/// The number at which the numbers of connections begin. Behind a balancer, CLIENT KILL, CLIENT
+/// UNBLOCK and REDIRECT may name a connection of another node, which then must not be taken for one of
+/// this node. The numbers stay far below 2^53, for clients in JavaScript.
+fn random_id() -> u64 {
+    (1 + platform::random_u128() as u64 % 9_999_999) * 100_000
 }
 
 fn addresses_of(listeners: &[TcpListener]) -> Vec<SocketAddr> {

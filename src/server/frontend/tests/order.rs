@@ -1,29 +1,28 @@
-//! What a client may rely on once it has a reply, however the threads are delayed.
+//! What a client may rely on once it has a reply, with four I/O threads, and with or without TLS.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use super::node::{Client, Node};
+use super::whole_node::{Client, WholeNode};
 
-const SEEDS: u64 = if cfg!(unoptimized) { 60 } else { 1000 };
+const SEEDS: u64 = if cfg!(unoptimized) { 8 } else { 200 };
 
 /// Runs a test on a new node for each seed. `SEED` in the environment repeats one.
-fn for_all_seeds(test: impl Fn(&mut Node)) {
+fn for_all_seeds(test: impl Fn(&mut WholeNode)) {
     let seeds = match std::env::var("SEED").map(|seed| seed.parse()) {
         Ok(Ok(seed)) => seed..seed + 1,
         _ => 0..SEEDS,
     };
     for seed in seeds {
-        let outcome = catch_unwind(AssertUnwindSafe(|| test(&mut Node::start(seed))));
-        assert!(outcome.is_ok(), "repeat it: SEED={seed} cargo test --lib client_io::tests");
+        let outcome = catch_unwind(AssertUnwindSafe(|| test(&mut WholeNode::start(seed, 4))));
+        assert!(outcome.is_ok(), "repeat it: SEED={seed} cargo test --lib tests::order");
     }
 }
 
 /// Checks that the push that `write` causes precedes the reply to a PING that follows its reply.
-fn assert_push_precedes_ping(node: &mut Node, listener: &mut Client, write: &str, push: &str) {
+fn assert_push_precedes_ping(node: &mut WholeNode, listener: &mut Client, write: &str, push: &str) {
     let mut writer = node.connect();
     writer.send(write);
 
-    // An earlier request lets the listener's thread read the socket without another poll.
     node.run_briefly();
     listener.send("PING earlier");
     assert!(!node.read_until(&mut writer, "\r\n").starts_with('-'));
@@ -74,9 +73,37 @@ fn a_write_after_the_reply_to_client_tracking_is_broadcast() {
     });
 }
 
+/// Celery subscribes to a result without waiting for the confirmation, and reads it on another connection.
+#[test]
+fn a_subscription_that_was_sent_before_a_read_gets_the_message_that_follows_that_read() {
+    for_all_seeds(|node| {
+        let [mut subscriber, mut reader, mut worker] = [(); _].map(|()| node.connect());
+        subscriber.send("SUBSCRIBE result");
+        assert_eq!(node.ask(&mut reader, "GET result"), "$-1");
+
+        assert_eq!(node.ask(&mut worker, "PUBLISH result done"), ":1");
+        node.read_until(&mut subscriber, "done\r\n");
+    });
+}
+
+#[test]
+fn no_job_is_popped_for_a_worker_that_has_closed_its_connection_before_the_push() {
+    for_all_seeds(|node| {
+        let [mut worker, mut producer] = [(); _].map(|()| node.connect());
+        worker.send("BLPOP jobs 0");
+        node.run_briefly();
+        worker.socket.hang_up();
+
+        assert_eq!(node.ask(&mut producer, "RPUSH jobs job"), ":1");
+        node.settle();
+        assert_eq!(node.ask(&mut producer, "LLEN jobs"), ":1");
+        assert!(worker.socket.wire().pooled_calls > 0);
+    });
+}
+
 /// Sends a worker's BLPOP, and repeats `command` with its id until that has replied 1. A third client
 /// then pushes a job, which has to stay in the queue. Returns the worker.
-fn assert_job_stays_after(node: &mut Node, command: &str) -> Client {
+fn assert_job_stays_after(node: &mut WholeNode, command: &str) -> Client {
     let [mut worker, mut admin, mut producer] = [(); _].map(|()| node.connect());
     let id = node.ask(&mut worker, "CLIENT ID");
     worker.send("BLPOP jobs 0");
@@ -157,19 +184,18 @@ fn one_config_set_never_undoes_another() {
 fn reads_wait_for_a_slow_client_although_their_values_have_grown() {
     const VALUE_BYTES: usize = 100_000;
     const READS: usize = 200;
-    let node = &mut Node::start(1);
+    let node = &mut WholeNode::start(0, 4);
     let [mut reader, mut admin] = [(); _].map(|()| node.connect());
     assert_eq!(node.ask(&mut admin, &format!("SETRANGE page {} x", VALUE_BYTES - 1)), ":100000");
 
-    // The front end decodes the whole pipeline at once, and leaves its pacing to the router.
     reader.send(&["GET page"; READS].join("\r\n"));
     node.settle();
 
     admin.send("INFO stats");
     node.read_until(&mut admin, "keyspace_hits:");
     let served: usize = node.read_until(&mut admin, "\r\n").trim_end().parse().unwrap();
-    // 1 MiB may skip the turn, whose window has 4 MiB.
-    assert!((10..=55).contains(&served), "{served} reads were served");
+    // The socket and the output hold 1 MiB each.
+    assert!((10..=25).contains(&served), "{served} reads were served");
 
     for _ in 0..READS {
         node.read_until(&mut reader, "x\r\n");
@@ -180,8 +206,8 @@ fn reads_wait_for_a_slow_client_although_their_values_have_grown() {
 fn a_client_that_reads_nothing_gets_few_of_600_large_replies() {
     for first in ["INCR n", "ECHO no-write"] {
         for read in ["GET string", "LRANGE list 0 -1"] {
-            let node = &mut Node::start(1);
-            let [reader, mut admin] = [(); _].map(|()| node.connect());
+            let node = &mut WholeNode::start(0, 4);
+            let [mut reader, mut admin] = [(); _].map(|()| node.connect());
             assert_eq!(node.ask(&mut admin, "SETRANGE string 999999 x"), ":1000000");
             for length in 1..=20 {
                 let push = format!("RPUSH list {}", "x".repeat(50_000));

@@ -1,15 +1,15 @@
 //! The counters and gauges of a node, for INFO and the metrics.
 
-use crate::fsm::Fsm;
-
 use std::time::Duration;
 
-use crate::request::event::SubscriberCounts;
-use crate::request::notification::Classes;
-use crate::request::tracking::Tracked;
+use super::event::SubscriberCounts;
+use super::notification::Classes;
+use super::tracking::Tracked;
+use super::{DATABASES, MemoryLimit};
+use crate::types::hidden::sources::ScriptCounts;
 use crate::util::format::Format;
 
-/// What this node has done since its start, for the metrics.
+/// What this node has done since its start, and the settings of its cluster.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Counts {
     /// Whether it serves clients. It doesn't if it can't trust its own state.
@@ -20,8 +20,6 @@ pub struct Counts {
     pub read_replicas: usize,
     /// The number of shards in its map, or 0 without one.
     pub shards: usize,
-    /// Whether its keys are divided by their slots.
-    pub is_sharded: bool,
     /// Number of shards that don't answer it.
     pub shards_down: u64,
     /// Number of slots that its clients can't use, because their shards are down or fenced.
@@ -36,6 +34,10 @@ pub struct Counts {
     pub notified: Classes,
     /// The counts about CLIENT TRACKING.
     pub tracked: Tracked,
+    /// The memory limit and eviction policy that are in force.
+    pub memory: MemoryLimit,
+    /// The numbers of stored scripts, functions and libraries.
+    pub scripts: ScriptCounts,
     /// The largest size that its data set has had, in bytes.
     pub peak_memory_bytes: u64,
     /// The present weight of the data set.
@@ -49,7 +51,7 @@ pub struct Counts {
     /// Number of sources of EVAL that were removed to make room for newer ones.
     pub evicted_scripts: u64,
     /// For each database, the number of hashes that have a field with an expiry time.
-    pub expiring_collections: [u64; crate::request::DATABASES as usize],
+    pub expiring_collections: [u64; DATABASES as usize],
     /// Number of keys that were evicted by its choice, to free memory.
     pub evicted: u64,
     /// Number of keys that the commands which it has executed have read and found.
@@ -95,18 +97,8 @@ pub struct Counts {
 impl Counts {
     /// Counts a hit or a miss.
     #[inline]
-    pub(in crate::replica::group) fn count_lookup(&mut self, is_found: bool) {
+    pub(crate) fn count_lookup(&mut self, is_found: bool) {
         self.hits += u64::from(is_found);
         self.misses += u64::from(!is_found);
-    }
-}
-
-impl Counts {
-    /// Follows the size of the data set.
-    pub(super) fn note_size(&mut self, fsm: &Fsm) {
-        self.peak_memory_bytes = self.peak_memory_bytes.max(fsm.memory_bytes());
-        self.weight_bytes = fsm.size().weight_bytes;
-        let limit_bytes = fsm.memory_settings().map(|settings| settings.weight_limit_bytes());
-        self.weight_limit_bytes = limit_bytes.filter(|&bytes| bytes != u64::MAX).unwrap_or(0);
     }
 }
