@@ -140,7 +140,7 @@ pub use large_frames::{LARGE_FRAME_BYTES, LargeFrame};
 pub use tunnel::{decode_tunnel, encode_tunnel};
 
 use crate::raft::Message;
-use crate::replica::group::PeerMessage;
+use crate::replica::group::{MemberReport, PeerMessage};
 use crate::util::encoding::Malformed;
 
 /// The version of the handshake.
@@ -181,15 +181,14 @@ impl LinkClass {
             | PeerMessage::PassedOn(..)
             | PeerMessage::Clients(_)
             | PeerMessage::ReadKeys(_) => Self::Entries,
-            PeerMessage::WallClock(_) | PeerMessage::Memory(_) => Self::Urgent,
+            PeerMessage::Member(MemberReport::WallClock(_) | MemberReport::Memory(_)) => {
+                Self::Urgent
+            }
             PeerMessage::Snapshot(_) => Self::Snapshot,
             PeerMessage::State(_)
-            | PeerMessage::PasswordTag(_)
+            | PeerMessage::Member(_)
             | PeerMessage::KeyProofs(_)
             | PeerMessage::Report(_)
-            | PeerMessage::Problems(_)
-            | PeerMessage::Applied(_)
-            | PeerMessage::Sentinel(_)
             | PeerMessage::ClientCommand(..)
             | PeerMessage::ClientAnswer(_)
             | PeerMessage::RunQuestion(_)

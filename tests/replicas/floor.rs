@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftcache::fsm::{Action, Proposal};
 use raftcache::raft::message::{Append, Heartbeat, ReadIndexResponse};
 use raftcache::raft::{Entry, EntryId, Envelope, Message, NodeId, Payload, Recovered, Term};
-use raftcache::replica::group::{Input, PeerMessage};
+use raftcache::replica::group::{Input, MemberReport, PeerMessage};
 use raftcache::request::{
     Availability, Batch, Command, ErrorKind, EvictionPolicy, Key, MemoryLimit, Reply, Request,
 };
@@ -339,7 +339,7 @@ impl OldLeader {
 
             for (from, _, message) in cluster.network.clone() {
                 assert!(!matches!(message, PeerMessage::Forward(_)), "{message:?}");
-                if let PeerMessage::Memory(report) = message {
+                if let PeerMessage::Member(MemberReport::Memory(report)) = message {
                     self.volumes.borrow_mut().push(report.volume_bytes);
                 }
                 if let PeerMessage::Raft { envelope, .. } = message

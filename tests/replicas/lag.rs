@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use raftcache::raft::NodeId;
-use raftcache::replica::group::{Config, Input, PeerMessage};
+use raftcache::replica::group::{Config, Input, MemberReport, PeerMessage};
 use raftcache::request::{Availability, ErrorKind, Reply};
 
 use crate::cluster::{Cluster, id};
@@ -41,7 +41,10 @@ fn run_long_calls(cluster: &mut Cluster, count: usize) {
 /// of a backlog that begins now. An earlier report would hide the rest until the node has reached it.
 fn await_reports(cluster: &mut Cluster) {
     cluster.run_until("a report", |cluster| {
-        cluster.network.iter().any(|(.., message)| matches!(message, PeerMessage::Applied(_)))
+        cluster
+            .network
+            .iter()
+            .any(|(.., message)| matches!(message, PeerMessage::Member(MemberReport::Applied(_))))
     });
 }
 

@@ -2,7 +2,7 @@
 
 use raftcache::acl::Login;
 use raftcache::raft::{Index, NodeId};
-use raftcache::replica::group::{Input, PeerMessage};
+use raftcache::replica::group::{Input, MemberReport, PeerMessage};
 use raftcache::request::call::pubsub::{TopicKind, request_for};
 use raftcache::request::{Availability, Reply, Request};
 
@@ -207,7 +207,11 @@ fn an_election_changes_the_state_of_no_other_member() {
 fn a_member_that_reports_an_old_index_does_not_serve() {
     let (mut cluster, [leader, follower, _]) = start();
     cluster.paused.insert(follower);
-    cluster.network.push_back((follower, leader, PeerMessage::Applied(Index(1))));
+    cluster.network.push_back((
+        follower,
+        leader,
+        PeerMessage::Member(MemberReport::Applied(Index(1))),
+    ));
     assert_eq!(state_at(&cluster, leader, follower), "serving");
 
     cluster.run_ms(200);

@@ -12,6 +12,8 @@ use super::capacity::copy_on_write::BudgetUsage;
 use super::capacity::state::Capacity;
 use super::config::Config;
 use super::effects::{GroupOutput, RequestOutcome};
+use super::member_reports::MemberReports;
+use super::messages::MemberReport;
 use super::outputs::Outputs;
 use super::requests::proposals::Proposals;
 use super::requests::ticket::Ticket;
@@ -52,6 +54,7 @@ pub struct Core {
     pub programs: BTreeMap<NodeId, Program>,
     /// The counters that no other part of the group has.
     pub counts: Counts,
+    pub reports: MemberReports,
     pub keys: KeyHolders,
     pub wanted_snapshot: WantedSnapshot,
 }
@@ -78,12 +81,18 @@ impl Core {
             last_facts: None,
             programs: BTreeMap::new(),
             counts: Counts::default(),
+            reports: MemberReports::default(),
             keys: KeyHolders::default(),
             wanted_snapshot: WantedSnapshot::default(),
             config,
             raft,
             fsm,
         }
+    }
+
+    /// Sends a report about this node to its receivers.
+    pub fn report(&mut self, now: Time, report: MemberReport) {
+        self.reports.send(&self.raft, now, report, |to, message| self.outputs.send(to, message));
     }
 
     /// Follows the size of the data set in the counts.

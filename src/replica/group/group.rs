@@ -12,12 +12,13 @@ use super::effects::{CanWait, Effects, GroupInput, GroupOutput, RunEvent};
 use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
-use super::members::lag::Lag;
+use super::member_reports::{MemberReports, Topic};
+use super::members::lag::{self, Lag};
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
 use super::members::tasks::Tasks;
 use super::members::{memory_reports, migrate, removal, upgrade};
-use super::messages::{GroupMessage, PeerMessage};
+use super::messages::{GroupMessage, MemberReport, PeerMessage};
 use super::requests::apply::{Applier, Pass, Stop};
 use super::requests::interests::Interests;
 use super::requests::read_state::Reads;
@@ -26,7 +27,7 @@ use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
 use super::speculation::running::Speculation;
 use super::time::log_clock::Now;
-use super::time::offset::WallClocks;
+use super::time::offset::{self, WallClocks};
 use super::time::ticks;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Message, NodeId, Raft, Ready, Role, Term, Time};
@@ -131,7 +132,7 @@ impl Group {
                 if self.instances.of(node) == Some(run) => {}
             GroupInput::Run(node, event) => {
                 if matches!(event, RunEvent::Connected(_)) {
-                    self.lag.forget(node);
+                    core.reports.end_link(node);
                     self.rollback_check.on_connected(core, node);
                 }
                 self.instances.on_event(core, now.time, node, event);
@@ -139,9 +140,7 @@ impl Group {
             GroupInput::PeerDisconnected(node) => {
                 core.raft.connection_closed(now.time, node);
                 self.instances.forget(node);
-                self.memory.forget(node);
-                self.lag.forget(node);
-                self.passwords.forget(node);
+                core.reports.end_link(node);
                 core.keys.visits.remove(&node);
                 upgrade::note_program(core, node, None);
             }
@@ -214,8 +213,6 @@ impl Group {
     /// Handles a message from another node.
     pub(crate) fn on_message(&mut self, now: Now, from: NodeId, message: GroupMessage) {
         let core = &mut self.core;
-        self.lag.on_message(&core.raft, now.time, from, &message);
-
         match message {
             GroupMessage::Raft { envelope, .. } if envelope.from != from => {
                 let sender = core.raft.name_of(from);
@@ -244,16 +241,7 @@ impl Group {
                 self.state_checks.on_message(core, now, from, message);
                 self.abandon_untrusted_snapshot();
             }
-            GroupMessage::PasswordTag(tag) => {
-                self.passwords.on_tag(now.time, from, tag);
-            }
-            GroupMessage::WallClock(reading) => {
-                self.wall_clocks.on_reading(&core.raft, now.time, from, reading)
-            }
-            GroupMessage::Memory(report) if core.leads => {
-                self.memory.on_report(&core.raft, from, report)
-            }
-            GroupMessage::Memory(_) => {}
+            GroupMessage::Member(report) => on_member_report(core, now.time, from, report),
             GroupMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.instances.on_report(core, from, &report);
@@ -270,8 +258,6 @@ impl Group {
                 core.capacity.evictions.note_read_keys(&hashes, &mut core.fsm, now.time)
             }
             GroupMessage::Removed => core.raft.note_removed(),
-            // Only `lag` needs these.
-            GroupMessage::Problems(_) | GroupMessage::Applied(_) => {}
         }
     }
 
@@ -313,6 +299,33 @@ impl Group {
         } else {
             self.tasks.release(core);
         }
+    }
+
+    /// The first step of a turn: removes the members' reports that have ended.
+    pub(crate) fn expire_reports(&mut self, now: Time) {
+        self.core.reports.expire(&self.core.raft, now);
+    }
+
+    /// The reports of the members.
+    pub(crate) fn reports(&self) -> &MemberReports {
+        &self.core.reports
+    }
+
+    /// The same, for the router's own reports.
+    pub(crate) fn reports_mut(&mut self) -> &mut MemberReports {
+        &mut self.core.reports
+    }
+
+    /// Adds the messages that take a report of the router to its receivers.
+    pub(crate) fn send_report(
+        &mut self,
+        now: Time,
+        report: MemberReport,
+        messages: &mut Vec<(NodeId, PeerMessage)>,
+    ) {
+        self.core
+            .reports
+            .send(&self.core.raft, now, report, |to, message| messages.push((to, message)));
     }
 
     /// The step before the inputs of a turn. After a clock was set, a new offset has to precede the
@@ -536,7 +549,7 @@ impl Group {
             self.state_checks.wake_at(),
             self.rollback_check.wake_at(&self.core),
             self.instances.wake_at(),
-            self.lag.wake_at(),
+            lag::wake_at(&self.core),
         ];
         times.into_iter().flatten().min()
     }
@@ -586,5 +599,24 @@ impl Group {
     pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
         let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
         leads && self.core.fault.is_none()
+    }
+}
+
+/// Stores the report of a member. If it is news, the check that depends on it runs at once.
+fn on_member_report(core: &mut Core, now: Time, from: NodeId, report: MemberReport) {
+    let facts = |core: &Core| {
+        core.reports.of(from).map_or((None, None), |record| (record.memory, record.clock))
+    };
+    let (old_memory, old_clock) = facts(core);
+    core.reports.insert(&core.raft, now, from, report);
+    let (memory, clock) = facts(core);
+
+    if memory != old_memory {
+        core.reports.hasten(Topic::Memory);
+    }
+    if core.raft.membership().is_voter(from)
+        && clock.is_some_and(|clock| offset::is_news(old_clock.map(|old| old.value), clock.value))
+    {
+        core.reports.hasten(Topic::WallClock);
     }
 }

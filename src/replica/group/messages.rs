@@ -41,26 +41,16 @@ pub enum PeerMessage {
     },
     /// A message about a snapshot. These have a link of their own, because they are large.
     Snapshot(SnapshotMessage),
-    /// The sender's wall clock, once a second.
-    WallClock(WallReading),
-    /// What a member tells its leader about memory, once a second.
-    Memory(MemoryReport),
-    /// The problems that the sender sees, in place of those it has sent before.
-    Problems(Vec<Problem>),
-    /// The last index that the sender has applied, five times a second.
-    Applied(Index),
+    /// A regular report of the sender about itself.
+    Member(MemberReport),
     /// The sender's named connections, in place of those it has sent before.
     Clients(Arc<ClientList>),
     /// A command for the receiver's clients, with the number that its answers repeat.
     ClientCommand(u64, Box<ClientCommand>),
     /// The sender's answer to such a command.
     ClientAnswer(ClientAnswer),
-    /// What the sender knows as a sentinel, twice a second.
-    Sentinel(SentinelReport),
     /// A message of a state check.
     State(StateMessage),
-    /// Identifies the password that the sender was started with, while the cluster has none.
-    PasswordTag(u64),
     /// Proves the sender's node keys again, after they have changed. It ends at the link.
     KeyProofs(Vec<[u8; 32]>),
     /// A committed entry has removed the receiver from the cluster.
@@ -130,17 +120,30 @@ impl PeerMessage {
 pub(crate) enum GroupMessage {
     Raft { envelope: Envelope, clock: Option<ClockReading> },
     Snapshot(SnapshotMessage),
-    WallClock(WallReading),
-    Memory(MemoryReport),
-    Problems(Vec<Problem>),
-    Applied(Index),
+    Member(MemberReport),
     State(StateMessage),
-    PasswordTag(u64),
     Removed,
     Report(Box<Report>),
     RunQuestion(u64),
     RunAnswer(u64),
     ReadKeys(Vec<u64>),
+}
+
+/// What a member regularly reports about itself. Each report replaces the last one of its kind.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MemberReport {
+    /// The last index that it has applied.
+    Applied(Index),
+    /// The problems that it sees.
+    Problems(Vec<Problem>),
+    /// What it knows as a sentinel.
+    Sentinel(SentinelReport),
+    /// Its wall clock.
+    WallClock(WallReading),
+    /// What it tells its leader about memory.
+    Memory(MemoryReport),
+    /// Identifies the password that it was started with, while the cluster has none.
+    PasswordTag(u64),
 }
 
 /// What a member tells the other members as a sentinel.

@@ -15,6 +15,7 @@
 //!
 //! | place | content |
 //! |---|---|
+//! | `member_reports`, `pursuit` | what the other members report about themselves; how long this node takes to reach an index |
 //! | `group`, `status` | the steps of a turn, which pass each input to its part; what operators are told |
 //! | `queries`, `local_files` | what the router and the server ask; when the small files for the next start are written |
 //! | `admission/` | whether a request can proceed, and whether a write may enter the log |
@@ -46,9 +47,11 @@ mod group;
 pub mod integrity;
 pub(crate) mod invariants;
 mod local_files;
+mod member_reports;
 mod members;
 mod messages;
 mod outputs;
+mod pursuit;
 mod pushes;
 mod queries;
 pub(crate) mod requests;
@@ -75,10 +78,11 @@ pub(crate) use group::Turn;
 pub use integrity::acknowledged::{Acknowledged, AcknowledgedIndexes, Report, Run};
 pub use integrity::clone_check::RunVerdict;
 pub(crate) use integrity::clone_check::RunVerdicts;
+pub(crate) use member_reports::{Contact, OUT_OF_TOUCH_AFTER, Topic};
 pub(crate) use messages::GroupMessage;
 pub use messages::{
-    Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport, Peer, PeerMessage, Probe,
-    SentinelReport, StateMessage,
+    Forward, Inquiry, LeaderReply, MasterChoice, MemberReport, MemoryReport, Peer, PeerMessage,
+    Probe, SentinelReport, StateMessage,
 };
 pub use pushes::SharedPush;
 pub use requests::account::{Claim, ClientBuffers};

@@ -128,7 +128,7 @@ impl Group {
 
     /// The last step of a turn: decides what the node's password means for the present users.
     pub(crate) fn follow_users(&mut self, is_caught_up: bool, effects: &mut Effects) {
-        effects.password_record = self.passwords.end_turn(&self.core, is_caught_up);
+        effects.password_record = self.passwords.end_turn(&mut self.core, is_caught_up);
 
         let times = [effects.wake_at, self.passwords.wake_at(&self.core)];
         effects.wake_at = times.into_iter().flatten().min();
@@ -429,8 +429,13 @@ impl Group {
         warnings.extend(self.rollback_check.warnings(&self.core, now.time));
         warnings.extend(self.instances.warnings(&self.core.raft));
         warnings.extend(self.replacements.warnings(&self.core.raft));
-        warnings.extend(self.memory.warnings(&self.core.raft, &self.core.fsm, &self.core.capacity));
-        warnings.extend(self.passwords.warnings(&self.core, now.time));
+        warnings.extend(self.memory.warnings(
+            &self.core.raft,
+            &self.core.reports,
+            &self.core.fsm,
+            &self.core.capacity,
+        ));
+        warnings.extend(self.passwords.warnings(&self.core));
         warnings.extend(key_rotation::warning(&self.core));
         warnings.extend(self.speculation.warnings(now.time));
         if let Some(letters) = self.sent_classes().never_sent() {
@@ -441,7 +446,7 @@ impl Group {
 
     /// The notice about a volume that limits the data set. It isn't in the status, so it fires no alert.
     pub fn volume_notice(&self) -> Option<Warning> {
-        self.memory.volume_notice(&self.core.raft, &self.core.fsm)
+        self.memory.volume_notice(&self.core.raft, &self.core.reports, &self.core.fsm)
     }
 
     pub(crate) fn version(&self) -> Version {

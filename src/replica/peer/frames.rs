@@ -14,8 +14,8 @@ use crate::raft::{ClusterId, Entry, EntryId, Envelope, Index, Message, NodeId, R
 use crate::replica::group::capacity::eviction::MAX_READ_KEYS;
 use crate::replica::group::time::log_clock::{ClockReading, WallReading};
 use crate::replica::group::{
-    Acknowledged, AcknowledgedIndexes, Forward, Inquiry, LeaderReply, MasterChoice, MemoryReport,
-    PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
+    Acknowledged, AcknowledgedIndexes, Forward, Inquiry, LeaderReply, MasterChoice, MemberReport,
+    MemoryReport, PeerMessage, Report, Run, SentinelReport, SnapshotMessage, StateMessage,
 };
 use crate::request::bytes::{decode_reply, decode_request, encode_reply, encode_request};
 use crate::request::client_list::ClientList;
@@ -204,7 +204,7 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             (kind, *node).encode(buffer);
             encode_message(endpoints, inner, buffer);
         }
-        PeerMessage::PasswordTag(tag) => (PASSWORD_TAG, *tag).encode(buffer),
+        PeerMessage::Member(MemberReport::PasswordTag(tag)) => (PASSWORD_TAG, *tag).encode(buffer),
         PeerMessage::KeyProofs(proofs) => (KEY_PROOFS, proofs.clone()).encode(buffer),
         PeerMessage::Removed => buffer.put_u8(REMOVED),
         PeerMessage::Report(report) => {
@@ -214,9 +214,11 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
         PeerMessage::RunQuestion(number) => (INSTANCE_QUESTION, *number).encode(buffer),
         PeerMessage::RunAnswer(number) => (INSTANCE_ANSWER, *number).encode(buffer),
         PeerMessage::ReadKeys(hashes) => (READ_KEYS, hashes.clone()).encode(buffer),
-        PeerMessage::Memory(report) => report.encode(buffer),
-        PeerMessage::Problems(problems) => (PROBLEMS, problems.clone()).encode(buffer),
-        PeerMessage::Applied(index) => (APPLIED, *index).encode(buffer),
+        PeerMessage::Member(MemberReport::Memory(report)) => report.encode(buffer),
+        PeerMessage::Member(MemberReport::Problems(problems)) => {
+            (PROBLEMS, problems.clone()).encode(buffer)
+        }
+        PeerMessage::Member(MemberReport::Applied(index)) => (APPLIED, *index).encode(buffer),
         PeerMessage::Clients(list) => {
             buffer.put_u8(CLIENTS);
             list.as_ref().encode(buffer);
@@ -226,11 +228,11 @@ fn encode_message(endpoints: &Endpoints, message: &PeerMessage, buffer: &mut Vec
             command.as_ref().encode(buffer);
         }
         PeerMessage::ClientAnswer(answer) => (CLIENT_ANSWER, *answer).encode(buffer),
-        PeerMessage::Sentinel(SentinelReport { choice, port }) => {
+        PeerMessage::Member(MemberReport::Sentinel(SentinelReport { choice, port })) => {
             (SENTINEL, u32::from(*port), *choice).encode(buffer);
         }
         PeerMessage::Snapshot(message) => message.encode(buffer),
-        PeerMessage::WallClock(reading) => {
+        PeerMessage::Member(MemberReport::WallClock(reading)) => {
             (WALL_CLOCK, reading.offset_ms, reading.is_doubted).encode(buffer)
         }
         PeerMessage::State(message) => encode_state(*message, buffer),
@@ -382,7 +384,7 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
             let wrap = if kind == PASS_ON { PeerMessage::PassOn } else { PeerMessage::PassedOn };
             wrap(node, Box::new(decode_forwarding(inner_kind, reader)?))
         }
-        PASSWORD_TAG => PeerMessage::PasswordTag(reader.u64()?),
+        PASSWORD_TAG => PeerMessage::Member(MemberReport::PasswordTag(reader.u64()?)),
         KEY_PROOFS => PeerMessage::KeyProofs(Wire::decode(reader)?),
         REMOVED => PeerMessage::Removed,
         REPORT => PeerMessage::Report(Box::new(Wire::decode(reader)?)),
@@ -390,10 +392,13 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         INSTANCE_ANSWER => PeerMessage::RunAnswer(reader.u64()?),
         READ_KEYS => PeerMessage::ReadKeys(decode_list(reader, MAX_READ_KEYS)?),
         tag @ (MEMORY | MEMORY_WITH_VOLUME) => {
-            PeerMessage::Memory(MemoryReport::decode_fields(tag, reader)?)
+            PeerMessage::Member(MemberReport::Memory(MemoryReport::decode_fields(tag, reader)?))
         }
-        PROBLEMS => PeerMessage::Problems(decode_list(reader, 2 * AcknowledgedIndexes::LIMIT)?),
-        APPLIED => PeerMessage::Applied(Wire::decode(reader)?),
+        PROBLEMS => PeerMessage::Member(MemberReport::Problems(decode_list(
+            reader,
+            2 * AcknowledgedIndexes::LIMIT,
+        )?)),
+        APPLIED => PeerMessage::Member(MemberReport::Applied(Wire::decode(reader)?)),
         CLIENTS => PeerMessage::Clients(ClientList::decode(reader)?.into()),
         CLIENT_COMMAND => {
             PeerMessage::ClientCommand(reader.u64()?, Box::new(Wire::decode(reader)?))
@@ -402,13 +407,13 @@ fn decode_message(endpoints: &Endpoints, reader: &mut Reader) -> Result<PeerMess
         SENTINEL => {
             let port = u16::try_from(reader.u32()?).or(Err(Malformed("a port is too high")))?;
             let choice = Wire::decode(reader)?;
-            PeerMessage::Sentinel(SentinelReport { choice, port })
+            PeerMessage::Member(MemberReport::Sentinel(SentinelReport { choice, port }))
         }
         // The numbers of all variants of `SnapshotMessage`.
         48..=51 => PeerMessage::Snapshot(SnapshotMessage::decode_fields(kind, reader)?),
         WALL_CLOCK => {
             let (offset_ms, is_doubted) = Wire::decode(reader)?;
-            PeerMessage::WallClock(WallReading { offset_ms, is_doubted })
+            PeerMessage::Member(MemberReport::WallClock(WallReading { offset_ms, is_doubted }))
         }
         STATE_ASK..=STATE_VERDICT => PeerMessage::State(decode_state(kind, reader)?),
         _ => return Err(Malformed("unknown kind of frame")),

@@ -231,7 +231,7 @@ fn an_inquiry_that_repeats_an_id_is_refused() {
 
 #[test]
 fn the_bytes_of_format_4_do_not_change() {
-    let message = PeerMessage::Applied(Index(0x0107));
+    let message = PeerMessage::Member(MemberReport::Applied(Index(0x0107)));
     let frame = encoded(&message);
     assert_eq!(frame[FRAME_HEAD_BYTES..], [53, 7, 1, 0, 0, 0, 0, 0, 0]);
     assert_eq!(decoded(&frame), Ok(Some(message)));
@@ -283,7 +283,8 @@ fn the_bytes_of_format_5_do_not_change() {
     let choice = MasterChoice { term: Term(3), number: 2, master: NodeId(9) };
     let with_choice = [&[1][..], &3u64.to_le_bytes(), &2u64.to_le_bytes(), &9u128.to_le_bytes()];
     for (choice, end) in [(None, vec![0]), (Some(choice), with_choice.concat())] {
-        let message = PeerMessage::Sentinel(SentinelReport { choice, port: 0x0107 });
+        let message =
+            PeerMessage::Member(MemberReport::Sentinel(SentinelReport { choice, port: 0x0107 }));
         let frame = encoded(&message);
         assert_eq!(frame[FRAME_HEAD_BYTES..], [&[55, 7, 1, 0, 0][..], &end].concat());
         assert_eq!(decoded(&frame), Ok(Some(message)));
@@ -342,10 +343,23 @@ fn the_bytes_of_format_2_do_not_change() {
         ("answer of a run", PeerMessage::RunAnswer(7)),
         ("keys that were read", PeerMessage::ReadKeys(vec![7, 8])),
         ("forward with a login", PeerMessage::Forward(forward)),
-        ("password tag", PeerMessage::PasswordTag(7)),
+        ("password tag", PeerMessage::Member(MemberReport::PasswordTag(7))),
         ("removed", PeerMessage::Removed),
-        ("wall clock", PeerMessage::WallClock(WallReading { offset_ms: -2, is_doubted: true })),
-        ("memory", PeerMessage::Memory(MemoryReport { flags, machine_bytes: 9, volume_bytes: 0 })),
+        (
+            "wall clock",
+            PeerMessage::Member(MemberReport::WallClock(WallReading {
+                offset_ms: -2,
+                is_doubted: true,
+            })),
+        ),
+        (
+            "memory",
+            PeerMessage::Member(MemberReport::Memory(MemoryReport {
+                flags,
+                machine_bytes: 9,
+                volume_bytes: 0,
+            })),
+        ),
         ("key proofs", PeerMessage::KeyProofs(binding.prove(Side::Dialer, &ring))),
     ] {
         lines.push(format!("{name}: {}", hex(&encoded(&frame))));

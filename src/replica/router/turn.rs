@@ -76,6 +76,7 @@ impl Router {
     /// Passes the current time to the router's components, and notices when the cluster has gained
     /// shards.
     fn begin_turn(&mut self, now: Now) {
+        self.group.expire_reports(now.time);
         self.clients.waiters.begin_turn(now.time);
         self.clients.waiter_order.wake_at = None;
 

@@ -8,96 +8,63 @@
 //! cluster needs no tags, and stores a first password too. In all other cases, a difference causes a
 //! warning.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use super::key_rotation::check_key_is_secret;
 use super::own_password::{OwnPassword, is_only_member};
 use crate::acl::requirepass::{PasswordRelation, SeenPasswords};
 use crate::fsm::{Action, Fsm, Proposal};
-use crate::raft::{Entry, NodeId, Payload, Time};
+use crate::raft::{Entry, Payload, Time};
 use crate::replica::group::config::Config;
 use crate::replica::group::core::Core;
-use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::member_reports::Topic;
+use crate::replica::group::messages::MemberReport;
 use crate::replica::group::time::log_clock::Now;
 use crate::request::security::{DEFAULT_USER, LoginMode, PasswordHash};
 use crate::request::warnings::{self, Warning};
-
-/// The time between two comparisons of the passwords.
-const INTERVAL: Duration = Duration::from_millis(250);
-
-/// The time for which a tag counts. A member that has crashed may get another file.
-const TAG_LIFETIME: Duration = Duration::from_secs(1);
-
-/// A tag that a member has sent. Equal passwords have equal tags.
-#[derive(Debug, Clone, Copy)]
-struct Tag {
-    value: u64,
-    arrived_at: Time,
-}
 
 /// What this node knows about the passwords that the members were started with.
 #[derive(Debug)]
 pub struct Passwords {
     pub own: OwnPassword,
-    /// The last tag of each connected member.
-    tags: BTreeMap<NodeId, Tag>,
-    next_at: Time,
     logged_mode: Option<LoginMode>,
     logged_warnings: Vec<Warning>,
 }
 
 impl Passwords {
     pub fn new(core: &Core) -> Self {
-        Self {
-            own: OwnPassword::new(core),
-            tags: BTreeMap::new(),
-            next_at: Time::ZERO,
-            logged_mode: None,
-            logged_warnings: Vec::new(),
-        }
-    }
-
-    pub fn on_tag(&mut self, now: Time, from: NodeId, value: u64) {
-        self.tags.insert(from, Tag { value, arrived_at: now });
-    }
-
-    pub fn forget(&mut self, node: NodeId) {
-        self.tags.remove(&node);
+        Self { own: OwnPassword::new(core), logged_mode: None, logged_warnings: Vec::new() }
     }
 
     /// Follows the state in which a turn has left the node. Returns its record if that has changed.
-    pub fn end_turn(&mut self, core: &Core, is_caught_up: bool) -> Option<SeenPasswords> {
+    pub fn end_turn(&mut self, core: &mut Core, is_caught_up: bool) -> Option<SeenPasswords> {
         let had_edit = self.own.next_edit().is_some();
         let record = self.own.follow(core, is_caught_up);
 
         // Logins with a password that the edit removes wait for it.
         if !had_edit && self.own.next_edit().is_some() {
-            self.next_at = Time::ZERO;
+            core.reports.hasten(Topic::PasswordTag);
         }
         record
     }
 
     /// The time of the next comparison, if that must not wait for another reason to take a turn.
     pub fn wake_at(&self, core: &Core) -> Option<Time> {
-        (self.own.next_edit().is_some() && core.is_current()).then_some(self.next_at)
+        let has_edit = self.own.next_edit().is_some() && core.is_current();
+        has_edit.then(|| core.reports.due_at(Topic::PasswordTag))
     }
 
     /// Logs changes, tells the members this node's tag, and proposes a password that all have.
     pub fn compare_with_members(&mut self, core: &mut Core, now: Now) {
-        if now.time < self.next_at || !core.is_current() {
+        if !core.reports.is_due(Topic::PasswordTag, now.time) || !core.is_current() {
             return;
         }
-        self.next_at = now.time + INTERVAL;
-        self.log_changes(core, now.time);
+        core.reports.postpone(Topic::PasswordTag, now.time);
+        self.log_changes(core);
 
         let Some(tag) = self.own_tag(core) else { return };
-        for node in core.other_members() {
-            core.outputs.send(node, PeerMessage::PasswordTag(tag));
-        }
+        core.report(now.time, MemberReport::PasswordTag(tag));
 
         let decides = core.leads && decides_users(&core.fsm) && check_key_is_secret(core).is_ok();
-        if !decides || !self.members_without(core, now.time, tag).is_empty() {
+        if !decides || !self.members_without(core, tag).is_empty() {
             return;
         }
         // This node has decided by the applied users, which a pending entry may replace.
@@ -125,11 +92,10 @@ impl Passwords {
     }
 
     /// The names of the members that aren't known to have the password with this tag.
-    fn members_without(&self, core: &Core, now: Time, tag: u64) -> Vec<String> {
-        let counts = |sent: &&Tag| now < sent.arrived_at + TAG_LIFETIME;
+    fn members_without(&self, core: &Core, tag: u64) -> Vec<String> {
         let tag_of = |node| match node == core.raft.id() {
             true => self.own_tag(core),
-            false => self.tags.get(&node).filter(counts).map(|sent| sent.value),
+            false => Some(core.reports.of(node)?.password_tag?.value),
         };
 
         let members = core.raft.membership().iter().filter(|&(node, _)| tag_of(node) != Some(tag));
@@ -138,7 +104,7 @@ impl Passwords {
         names
     }
 
-    fn log_changes(&mut self, core: &Core, now: Time) {
+    fn log_changes(&mut self, core: &Core) {
         let name = &core.config.name;
         let mode = core.users().login_mode();
         if self.logged_mode != Some(mode) {
@@ -153,7 +119,7 @@ impl Passwords {
             return;
         }
 
-        let warnings = self.warnings(core, now);
+        let warnings = self.warnings(core);
         for warning in warnings.iter().filter(|warning| !self.logged_warnings.contains(warning)) {
             log::warn!("{name}: {warning}");
         }
@@ -161,8 +127,8 @@ impl Passwords {
     }
 
     /// Says how the node's password differs from the cluster's, and which further passwords work.
-    pub fn warnings(&self, core: &Core, now: Time) -> Vec<Warning> {
-        let mut warnings = Vec::from_iter(self.about_own_password(core, now));
+    pub fn warnings(&self, core: &Core) -> Vec<Warning> {
+        let mut warnings = Vec::from_iter(self.about_own_password(core));
         // Only an edit adds a password without the operator's command.
         if self.own.verdict().is_some() && core.config.requirepass.is_some() {
             warnings.extend(about_several_passwords(core));
@@ -171,7 +137,7 @@ impl Passwords {
     }
 
     /// Says that the cluster lacks or doesn't require this node's password, if so.
-    fn about_own_password(&self, core: &Core, now: Time) -> Option<Warning> {
+    fn about_own_password(&self, core: &Core) -> Option<Warning> {
         let (name, password) = core.config.credentials.as_ref()?;
         let place = place_of_passwd(&core.config, &core.fsm);
 
@@ -186,7 +152,7 @@ impl Passwords {
                 )))
             }
             Some(PasswordRelation::Edited) => {
-                let others = self.own_tag(core).map(|tag| self.members_without(core, now, tag));
+                let others = self.own_tag(core).map(|tag| self.members_without(core, tag));
                 let mut names = others.unwrap_or_default().join(", ");
                 if !names.is_empty() {
                     names = format!("these members are down or have another one: {names}; ");

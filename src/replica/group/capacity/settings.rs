@@ -16,34 +16,26 @@
 //! The state also holds the flags that were last adopted, so that a restart doesn't undo a CONFIG
 //! SET.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
-
 use super::state::Capacity;
 use super::volumes;
 use crate::fsm::{Fsm, MemorySettings};
-use crate::raft::{EntryId, NodeId, Raft, Term, Time};
+use crate::raft::{EntryId, NodeId, Raft, Term};
 use crate::replica::group::config::Config;
+use crate::replica::group::member_reports::MemberReports;
 use crate::replica::group::messages::{MemoryReport, Peer};
 use crate::replica::group::requests::pending::{TaskStep, refused};
 use crate::request::MemoryValues;
 use crate::request::warnings::{self, Warning};
 
-/// The time between two reports of a follower, and between two checks of the leader.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// What this node knows about the flags and the machines of the members.
+/// This node's part in the cluster's memory settings.
 #[derive(Debug)]
 pub struct Memory {
-    own: MemoryReport,
-    /// The reports of connected members. Only a leader has any.
-    reports: BTreeMap<NodeId, MemoryReport>,
+    /// Its own flags, machine and volume.
+    pub own: MemoryReport,
     /// The entry by which this node has last proposed settings.
     pub proposed: EntryId,
     /// The term of the last report or check.
-    last_term: Term,
-    /// The time of the next report or check in that term.
-    next_at: Time,
+    pub last_term: Term,
 }
 
 impl Memory {
@@ -53,60 +45,20 @@ impl Memory {
         let flags = MemoryValues { bytes, eviction: config.memory.eviction };
         Self {
             own: MemoryReport { flags, machine_bytes: config.machine_limit_bytes, volume_bytes: 0 },
-            reports: BTreeMap::new(),
             proposed: EntryId::ZERO,
             last_term: Term(0),
-            next_at: Time::ZERO,
         }
     }
 
-    /// Notes the report of a member to its leader. A new one is checked in this turn.
-    pub fn on_report(&mut self, raft: &Raft, from: NodeId, report: MemoryReport) {
-        if !raft.membership().contains(from) {
-            return;
-        }
-
-        let previous = self.reports.insert(from, report);
-        if previous != Some(report) {
-            self.next_at = Time::ZERO;
-        }
-    }
-
-    /// Forgets the report of a node that has disconnected. It may come back with other flags.
-    pub fn forget(&mut self, node: NodeId) {
-        self.reports.remove(&node);
-    }
-
-    /// Whether a follower has to report, or the leader has to check the settings.
-    pub fn is_due(&self, term: Term, now: Time) -> bool {
-        self.last_term != term || self.next_at <= now
-    }
-
-    /// Notes that the report or the check is done.
-    pub fn rest(&mut self, term: Term, now: Time) {
-        self.last_term = term;
-        self.next_at = now + INTERVAL;
-    }
-
-    /// Notes the weight that this node's volume holds.
-    pub fn set_own_volume(&mut self, volume_bytes: u64) {
-        self.own.volume_bytes = volume_bytes;
-    }
-
-    /// Returns the report for the leader. A follower keeps no reports of other members.
-    pub fn take_own_report(&mut self) -> MemoryReport {
-        self.reports.clear();
-        self.own
-    }
-
-    fn report_of(&self, raft: &Raft, node: NodeId) -> Option<MemoryReport> {
-        if node == raft.id() { Some(self.own) } else { self.reports.get(&node).copied() }
+    fn report_of(&self, raft: &Raft, others: &MemberReports, node: NodeId) -> Option<MemoryReport> {
+        if node == raft.id() { Some(self.own) } else { others.of(node)?.memory }
     }
 
     /// The settings that the cluster should have, if it has others or none.
     pub fn new_settings(
         &self,
         raft: &Raft,
+        others: &MemberReports,
         fsm: &Fsm,
         capacity: &Capacity,
     ) -> Option<MemorySettings> {
@@ -120,7 +72,7 @@ impl Memory {
 
         let members = raft.membership().iter().map(|(node, _)| node);
         let counted = members.filter(|&node| counts_for_settings(raft, node));
-        let reports: Vec<_> = counted.map(|node| self.report_of(raft, node)).collect();
+        let reports: Vec<_> = counted.map(|node| self.report_of(raft, others, node)).collect();
         let mut new = by_reports(old.unwrap_or(first), &reports, needed_bytes(fsm, capacity));
 
         let limits = reports.iter().map(|report| report.map_or(0, |report| report.volume_bytes));
@@ -133,23 +85,30 @@ impl Memory {
     pub fn check_promotion(
         &self,
         raft: &Raft,
+        others: &MemberReports,
         fsm: &Fsm,
         capacity: &Capacity,
         node: NodeId,
     ) -> Option<TaskStep> {
-        let Some(report) = self.report_of(raft, node) else { return Some(TaskStep::Wait) };
+        let Some(report) = self.report_of(raft, others, node) else { return Some(TaskStep::Wait) };
         explain_much_too_small(fsm, capacity, &raft.name_of(node), report.machine_bytes)
             .map(refused)
     }
 
     /// Names the members whose flags have no effect, and those whose machines are too small. A
     /// follower knows only its own report.
-    pub fn warnings(&self, raft: &Raft, fsm: &Fsm, capacity: &Capacity) -> Vec<Warning> {
+    pub fn warnings(
+        &self,
+        raft: &Raft,
+        others: &MemberReports,
+        fsm: &Fsm,
+        capacity: &Capacity,
+    ) -> Vec<Warning> {
         let Some(settings) = fsm.memory_settings() else { return Vec::new() };
         let weight_bytes = fsm.size().weight_bytes;
         let mut warnings = Vec::new();
         for (node, member) in raft.membership().iter() {
-            let Some(report) = self.report_of(raft, node) else { continue };
+            let Some(report) = self.report_of(raft, others, node) else { continue };
             if !counts_for_settings(raft, node) {
                 // A read replica that is too small says so itself.
                 continue;
@@ -178,7 +137,7 @@ impl Memory {
     }
 
     /// Names the smallest volume while it limits the data set. Only the leader knows which that is.
-    pub fn volume_notice(&self, raft: &Raft, fsm: &Fsm) -> Option<Warning> {
+    pub fn volume_notice(&self, raft: &Raft, others: &MemberReports, fsm: &Fsm) -> Option<Warning> {
         let limit_bytes = volumes::binding_limit(fsm)?;
         if raft.leader() != Some(raft.id()) {
             return None;
@@ -186,7 +145,7 @@ impl Memory {
 
         let members = raft.membership().iter().filter(|&(node, _)| counts_for_settings(raft, node));
         let volumes = members.filter_map(|(node, member)| {
-            let bytes = self.report_of(raft, node)?.volume_bytes;
+            let bytes = self.report_of(raft, others, node)?.volume_bytes;
             (bytes != 0).then_some((bytes, &member.name))
         });
         let (_, name) = volumes.min()?;

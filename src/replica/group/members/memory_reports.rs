@@ -7,7 +7,8 @@ use crate::replica::group::capacity::settings::Memory;
 use crate::replica::group::capacity::volumes;
 use crate::replica::group::core::Core;
 use crate::replica::group::effects::DiskUsage;
-use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::member_reports::Topic;
+use crate::replica::group::messages::MemberReport;
 use crate::replica::group::time::log_clock::Now;
 
 /// As a follower, sends this node's report. As the leader, proposes settings that have changed.
@@ -17,29 +18,31 @@ pub fn report_or_propose_settings(
     disk: &DiskUsage,
     now: Now,
 ) {
-    if !memory.is_due(core.raft.term(), now.time) || !core.is_current() || core.fault.is_some() {
+    let is_due =
+        memory.last_term != core.raft.term() || core.reports.is_due(Topic::Memory, now.time);
+    if !is_due || !core.is_current() || core.fault.is_some() {
         return;
     }
 
     // A leader of version 0.9 would put the volume into a log of format 6, whose snapshots lose it.
     if migrate::is_done(core) {
-        memory.set_own_volume(volumes::limit_of(disk));
+        memory.own.volume_bytes = volumes::limit_of(disk);
     }
     if core.leads {
         // The new settings are computed from the applied ones, so only one entry is in flight.
         if memory.proposed > core.applied {
             return;
         }
-        if let Some(settings) = memory.new_settings(&core.raft, &core.fsm, &core.capacity) {
+        if let Some(settings) =
+            memory.new_settings(&core.raft, &core.reports, &core.fsm, &core.capacity)
+        {
             let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
             memory.proposed = entry;
         }
     } else {
-        let report = memory.take_own_report();
-        if let Some(leader) = core.raft.leader() {
-            core.outputs.send(leader, PeerMessage::Memory(report));
-        }
+        core.report(now.time, MemberReport::Memory(memory.own));
     }
 
-    memory.rest(core.raft.term(), now.time);
+    memory.last_term = core.raft.term();
+    core.reports.postpone(Topic::Memory, now.time);
 }

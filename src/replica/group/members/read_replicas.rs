@@ -59,7 +59,9 @@ pub fn promote(
     if !core.raft.is_ready_to_vote(node, now) {
         return TaskStep::Blocked(format!("{name} lags behind: wait until it has caught up"));
     }
-    if let Some(step) = memory.check_promotion(&core.raft, &core.fsm, &core.capacity, node) {
+    if let Some(step) =
+        memory.check_promotion(&core.raft, &core.reports, &core.fsm, &core.capacity, node)
+    {
         return step;
     }
 

@@ -26,7 +26,7 @@ const STEPS_OF_TRANSFER: u32 = 4;
 
 /// The wish of a follower that serves, while no snapshot is being received.
 pub fn wish(core: &Core, now: Time, lag: &Lag) -> Option<Wish> {
-    let (since, waited) = lag.overdue(&core.raft, now)?;
+    let (since, waited) = lag.overdue(core, now)?;
     let follows = core.raft.leader().is_some() && !core.leads && !core.raft.is_loading();
     let is_quicker = waited >= SKIP_AFTER + loading_time(&core.fsm) * STEPS_OF_TRANSFER;
     // A former leader has writes of its own clients in the backlog. A snapshot would hide their

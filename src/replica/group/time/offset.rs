@@ -24,21 +24,15 @@
 //! An error of 2 to 10 s is corrected after about a heartbeat. If round trips take more than a
 //! second, only the slow correction of log time remains for it.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::log_clock::{AGREEMENT_MS, Now, WallReading};
 use crate::fsm::{Action, Fsm};
-use crate::raft::{EntryId, NodeId, Raft, Role, Time};
+use crate::raft::{EntryId, Raft, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::messages::PeerMessage;
+use crate::replica::group::member_reports::{ReportedClock, Topic};
+use crate::replica::group::messages::MemberReport;
 use crate::request::{Batch, Command, SessionStamp};
-
-/// The time between two readings of a node.
-const INTERVAL: Duration = Duration::from_secs(1);
-
-/// A reading counts for this long.
-const LIFETIME: Duration = Duration::from_secs(3);
 
 /// The offset is *far off* if its error is larger than this.
 const FAR_OFF_MS: u64 = 10_000;
@@ -49,57 +43,28 @@ const TOLERATED_MS: u64 = 2000;
 /// Clocks agree *closely* if they differ by no more than this.
 const CLOSE_AGREEMENT_MS: u64 = 500;
 
-/// A follower's estimate of log time is precise if it has received a heartbeat of at most this age.
-const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(1);
-
 /// A reading that differs by more from the last one is sent at once, because the clock was set.
 const STEP_MS: u64 = 1000;
 
 /// Untrusted clocks become trusted once a majority of all clocks has agreed for this long.
 const PROBATION: Duration = Duration::from_secs(600);
 
-/// The wall clocks of the members, as far as this node knows them.
+/// What this node has concluded from the wall clocks of the members.
 #[derive(Debug, Default)]
 pub struct WallClocks {
     /// Whether the kernel says that this machine's clock isn't synchronised.
     pub is_unsynchronised: bool,
-    readings: BTreeMap<NodeId, (Time, WallReading)>,
-    /// The voters whose last reading is known to rest on a precise estimate of log time.
-    precise: BTreeSet<NodeId>,
     /// The offset that a majority of all clocks agrees on, and since when.
     agreement: Option<(i64, Time)>,
     /// The entry by which this node has last proposed an offset.
     proposed: EntryId,
     /// The offset that this node couldn't propose at its last reading, although it led.
     unproposed_ms: Option<i64>,
-    /// This node's last reading of the offset, and when the next one is due.
+    /// This node's last reading of the offset.
     last_offset_ms: i64,
-    next_at: Time,
 }
 
 impl WallClocks {
-    /// Notes the reading of a member.
-    pub fn on_reading(&mut self, raft: &Raft, now: Time, from: NodeId, reading: WallReading) {
-        if raft.membership().is_voter(from) {
-            let earlier = self.readings.insert(from, (now, reading));
-            let was_set = earlier.is_some_and(|(_, earlier)| {
-                earlier.offset_ms.abs_diff(reading.offset_ms) > STEP_MS
-            });
-
-            let is_own = from == raft.id();
-            let is_precise = is_own || has_recent_heartbeat(raft, now, from);
-            let has_become_precise = is_precise && self.precise.insert(from);
-            if !is_precise {
-                self.precise.remove(&from);
-            }
-
-            // A lock may be granted twice until the offset is corrected, so news is checked at once.
-            if !is_own && (was_set || has_become_precise) {
-                self.next_at = now;
-            }
-        }
-    }
-
     /// Sends this node's reading to all voters, and tells the log clock how far it can trust this
     /// node's wall clock. As the leader, also corrects the offset.
     pub fn share_and_correct_offset(&mut self, core: &mut Core, now: Now) {
@@ -107,30 +72,26 @@ impl WallClocks {
             return;
         }
         let Some(own) = self.own_reading(core, now) else { return };
-        if now.time < self.next_at && own.offset_ms.abs_diff(self.last_offset_ms) <= STEP_MS {
+        let was_set = own.offset_ms.abs_diff(self.last_offset_ms) > STEP_MS;
+        if !was_set && !core.reports.is_due(Topic::WallClock, now.time) {
             return;
         }
         self.last_offset_ms = own.offset_ms;
-        self.next_at = now.time + INTERVAL;
+        core.reports.postpone(Topic::WallClock, now.time);
 
         // Machines without a battery start in 1970.
         let is_clock_plausible = now.wall_ms >= core.config.built_ms;
-        let voters: Vec<NodeId> = core.raft.membership().voters().collect();
+        let mut clocks = Vec::from_iter(clocks_of_other_voters(core));
         // Each voter follows the agreement, so that the probation survives a change of the leader.
         if is_clock_plausible {
-            for &node in &voters {
-                if node == core.raft.id() {
-                    self.on_reading(&core.raft, now.time, node, own);
-                } else {
-                    core.outputs.send(node, PeerMessage::WallClock(own));
-                }
+            core.report(now.time, MemberReport::WallClock(own));
+            if core.raft.membership().is_voter(core.raft.id()) {
+                clocks.push(ReportedClock { reading: own, is_precise: true });
             }
         }
-        self.readings.retain(|node, (at, _)| voters.contains(node) && now.time < *at + LIFETIME);
-        self.precise.retain(|node| self.readings.contains_key(node));
 
-        let trusted = self.trusted_offsets(&core.raft, now.time);
-        let precise = self.precise_offsets(&core.fsm, &core.raft);
+        let trusted = self.trusted_offsets(&core.raft, now.time, &clocks);
+        let precise = precise_offsets(&core.fsm, &core.raft, &clocks);
         let nearly_agreed = agreed(&core.raft, precise.iter().copied(), 2 * CLOSE_AGREEMENT_MS);
         let agreed = agreed(&core.raft, trusted.iter().copied(), AGREEMENT_MS);
         core.clock.ignores_wall = agreed.is_none() && (own.is_doubted || !is_clock_plausible);
@@ -176,8 +137,7 @@ impl WallClocks {
 
         // This node's clock may have been set since its last turn.
         let own = self.own_reading(core, now).filter(|_| now.wall_ms >= core.config.built_ms);
-        let others = self.readings.iter().filter(|&(&node, _)| node != core.raft.id());
-        let readings = others.map(|(_, &(_, reading))| reading).chain(own);
+        let readings = clocks_of_other_voters(core).map(|clock| clock.reading).chain(own);
         let offsets = readings.map(|reading| reading.offset_ms);
         let far_off_ms = agreed_far_off(&core.fsm, &core.raft, offsets);
         let Some(offset_ms) = far_off_ms.or(self.unproposed_ms) else { return Ok(()) };
@@ -198,8 +158,8 @@ impl WallClocks {
     }
 
     /// The offsets by those clocks that may change the cluster's time.
-    fn trusted_offsets(&mut self, raft: &Raft, now: Time) -> Vec<i64> {
-        let readings = || self.readings.values().map(|(_, reading)| reading);
+    fn trusted_offsets(&mut self, raft: &Raft, now: Time, clocks: &[ReportedClock]) -> Vec<i64> {
+        let readings = || clocks.iter().map(|clock| clock.reading);
         let of_all = agreed(raft, readings().map(|reading| reading.offset_ms), AGREEMENT_MS);
         let since = |offset_ms: i64| match self.agreement {
             Some((before_ms, since)) if before_ms.abs_diff(offset_ms) <= AGREEMENT_MS => since,
@@ -211,38 +171,43 @@ impl WallClocks {
         let trusted = readings().filter(|reading| has_proved || !reading.is_doubted);
         trusted.map(|reading| reading.offset_ms).collect()
     }
-
-    /// The offsets that may correct a small error. There are none while a majority finds the offset
-    /// far off, because untrusted clocks must then pass their probation.
-    fn precise_offsets(&self, fsm: &Fsm, raft: &Raft) -> Vec<i64> {
-        let all = self.readings.values().map(|(_, reading)| reading.offset_ms);
-        if agreed_far_off(fsm, raft, all).is_some() {
-            return Vec::new();
-        }
-
-        // A higher offset ends locks early, so it takes trusted clocks to overrule a trusted one.
-        let highest_tolerated_ms = fsm.wall_offset_ms().saturating_add_unsigned(TOLERATED_MS);
-        let is_higher = |reading: &WallReading| reading.offset_ms > highest_tolerated_ms;
-        let has_objection =
-            self.readings.values().any(|(_, reading)| !reading.is_doubted && !is_higher(reading));
-
-        let mut offsets = Vec::new();
-        for (node, (_, reading)) in &self.readings {
-            let is_overruled = has_objection && reading.is_doubted && is_higher(reading);
-            if self.precise.contains(node) && !is_overruled {
-                offsets.push(reading.offset_ms);
-            }
-        }
-        offsets
-    }
 }
 
-/// Whether this node leads, and a follower has responded to one of its recent heartbeats.
-fn has_recent_heartbeat(raft: &Raft, now: Time, follower: NodeId) -> bool {
-    let Role::Leader(leader) = raft.role() else { return false };
-    let progress = leader.progress().find(|&(node, _)| node == follower);
-    let sent_at = progress.and_then(|(_, progress)| progress.promised_at);
-    sent_at.is_some_and(|at| now.since(at) <= MAX_HEARTBEAT_AGE)
+/// Whether a member's clock was set, or its reading has become precise. A lock may be granted twice
+/// until the offset is corrected, so such news is checked at once.
+pub fn is_news(old: Option<ReportedClock>, new: ReportedClock) -> bool {
+    let was_set =
+        old.is_some_and(|old| old.reading.offset_ms.abs_diff(new.reading.offset_ms) > STEP_MS);
+    was_set || (new.is_precise && !old.is_some_and(|old| old.is_precise))
+}
+
+fn clocks_of_other_voters(core: &Core) -> impl Iterator<Item = ReportedClock> {
+    let voters = core.raft.membership().voters();
+    voters.filter_map(|voter| Some(core.reports.of(voter)?.clock?.value))
+}
+
+/// The offsets that may correct a small error. There are none while a majority finds the offset far
+/// off, because untrusted clocks must then pass their probation.
+fn precise_offsets(fsm: &Fsm, raft: &Raft, clocks: &[ReportedClock]) -> Vec<i64> {
+    let all = clocks.iter().map(|clock| clock.reading.offset_ms);
+    if agreed_far_off(fsm, raft, all).is_some() {
+        return Vec::new();
+    }
+
+    // A higher offset ends locks early, so it takes trusted clocks to overrule a trusted one.
+    let highest_tolerated_ms = fsm.wall_offset_ms().saturating_add_unsigned(TOLERATED_MS);
+    let is_higher = |reading: WallReading| reading.offset_ms > highest_tolerated_ms;
+    let has_objection =
+        clocks.iter().any(|clock| !clock.reading.is_doubted && !is_higher(clock.reading));
+
+    let mut offsets = Vec::new();
+    for &ReportedClock { reading, is_precise } in clocks {
+        let is_overruled = has_objection && reading.is_doubted && is_higher(reading);
+        if is_precise && !is_overruled {
+            offsets.push(reading.offset_ms);
+        }
+    }
+    offsets
 }
 
 /// The offset that a majority agrees on, if each of its clocks finds the cluster's too far off.

@@ -7,7 +7,7 @@ use crate::raft::NodeId;
 use crate::replica::group::requests::deadlines::leader_busy;
 use crate::replica::group::requests::pending::{PendingRequest, no_leader};
 use crate::replica::group::{
-    AskedCommand, Forward, GroupMessage, Inquiry, LeaderReply, Now, PeerMessage,
+    AskedCommand, Forward, GroupMessage, Inquiry, LeaderReply, MemberReport, Now, PeerMessage,
 };
 use crate::replica::router::requests::slot::Slot;
 use crate::replica::router::router::Router;
@@ -50,7 +50,6 @@ impl Router {
                 }
             }
             PeerMessage::ClientAnswer(answer) => shards.on_client_answer(from, answer),
-            PeerMessage::Sentinel(report) => self.sentinel.on_report(group.raft(), from, report),
             PeerMessage::RelayQuestion => {
                 if let Some(offer) = pathfinder.offer(group, now.time, from) {
                     clients.outbox.messages.push((from, offer));
@@ -68,6 +67,12 @@ impl Router {
                 }
                 self.tell_group(now, from, GroupMessage::Report(report));
             }
+            PeerMessage::Member(report) => {
+                if let MemberReport::Sentinel(report) = report {
+                    self.sentinel.on_report(group, from, report);
+                }
+                self.tell_group(now, from, GroupMessage::Member(report));
+            }
 
             // The rest concerns only the group.
             PeerMessage::Raft { envelope, clock } => {
@@ -76,18 +81,7 @@ impl Router {
             PeerMessage::Snapshot(message) => {
                 self.tell_group(now, from, GroupMessage::Snapshot(message))
             }
-            PeerMessage::WallClock(reading) => {
-                self.tell_group(now, from, GroupMessage::WallClock(reading))
-            }
-            PeerMessage::Memory(report) => self.tell_group(now, from, GroupMessage::Memory(report)),
-            PeerMessage::Problems(problems) => {
-                self.tell_group(now, from, GroupMessage::Problems(problems))
-            }
-            PeerMessage::Applied(index) => self.tell_group(now, from, GroupMessage::Applied(index)),
             PeerMessage::State(message) => self.tell_group(now, from, GroupMessage::State(message)),
-            PeerMessage::PasswordTag(tag) => {
-                self.tell_group(now, from, GroupMessage::PasswordTag(tag))
-            }
             PeerMessage::Removed => self.tell_group(now, from, GroupMessage::Removed),
             PeerMessage::RunQuestion(number) => {
                 self.tell_group(now, from, GroupMessage::RunQuestion(number))

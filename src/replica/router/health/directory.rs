@@ -13,13 +13,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use crate::raft::{Index, NodeId, Raft, Time};
-use crate::replica::group::{Group, PeerMessage};
+use crate::raft::{Index, NodeId, Time};
+use crate::replica::group::{Contact, Group, OUT_OF_TOUCH_AFTER};
 use crate::request::MemberInfo;
 use crate::request::directory::{Listed, MemberRole, MemberState};
-
-/// A member that hasn't reported for this long hangs, or is cut off. A leader names a silent one sooner.
-const OUT_OF_TOUCH_AFTER: Duration = Duration::from_secs(2);
 
 /// What speaks against the members.
 pub struct Objections {
@@ -31,21 +28,12 @@ pub struct Objections {
     pub unfit: BTreeSet<NodeId>,
 }
 
-/// The last report of a member.
-#[derive(Debug, Clone, Copy)]
-struct DirectoryReport {
-    at: Time,
-    applied: Index,
-    /// The index that it has to reach. A node that is still before the entry which has added it reports
-    /// no problem of its own.
-    goal: Index,
-}
-
+/// What this node has concluded about a member.
 #[derive(Debug, Default)]
 struct Watched {
     state: MemberState,
-    /// `None` if it is down, or hasn't reported since it was.
-    report: Option<DirectoryReport>,
+    /// Whether it has reported since it was last down.
+    has_reported: bool,
     /// The last time at which it was known to be down, or no leader could tell.
     down_at: Time,
 }
@@ -55,23 +43,17 @@ struct Watched {
 pub struct MemberStates(BTreeMap<NodeId, Watched>);
 
 impl MemberStates {
-    pub fn on_message(&mut self, raft: &Raft, now: Time, from: NodeId, message: &PeerMessage) {
-        let &PeerMessage::Applied(applied) = message else { return };
-        let Some(member) = self.0.get_mut(&from) else { return };
-
-        // A process that has restarted begins at its snapshot.
-        let earlier = member.report.filter(|report| report.applied <= applied);
-        let goal = earlier.map_or(raft.last().index, |report| report.goal);
-        member.report = Some(DirectoryReport { at: now, applied, goal });
-    }
-
     /// Decides anew about each member.
-    pub fn reassess(&mut self, group: &Group, now: Time, objections: &Objections) {
+    pub fn reassess(&mut self, group: &mut Group, now: Time, objections: &Objections) {
         let raft = group.raft();
         self.0.retain(|&node, _| raft.membership().contains(node));
 
         for (node, _) in raft.membership().iter() {
             let member = self.0.entry(node).or_default();
+            let contact = group.reports().of(node).and_then(|record| record.contact);
+            let contact = contact.map(|contact| contact.value);
+            member.has_reported |= contact.is_some();
+
             let mut is_silent = objections.silent.as_ref().map(|silent| silent.contains(&node));
             if objections.unreachable.contains(&node) {
                 is_silent = Some(true);
@@ -80,20 +62,19 @@ impl MemberStates {
             let needs_no_report = node == raft.id() || Some(node) == raft.leader();
             member.state = match needs_no_report {
                 true => MemberState::Serving,
-                false => member.state_by_reports(now, is_silent, raft.last().index),
+                false => member.state_by_reports(now, contact, is_silent, raft.last().index),
             };
             if member.state == MemberState::Serving && objections.unfit.contains(&node) {
                 member.state = MemberState::Loading;
             }
         }
+
+        for (&node, _) in self.0.iter().filter(|(_, member)| member.state == MemberState::Down) {
+            group.reports_mut().lose_touch(node);
+        }
     }
 
-    /// Whether a member's reports arrive. One that has never reported isn't down for that alone.
-    pub(super) fn is_reporting(&self, node: NodeId) -> bool {
-        self.0.get(&node).is_some_and(|member| member.report.is_some())
-    }
-
-    /// Returns the record of a member, without what only the sentinel knows.
+    /// Describes a member, without saying whether it is the master.
     pub fn describe(&self, group: &Group, now: Time, member: MemberInfo) -> Listed {
         let raft = group.raft();
         let node = NodeId(member.node);
@@ -103,21 +84,27 @@ impl MemberStates {
             false => MemberRole::Learner,
         };
 
-        let watched = &self.0[&node];
+        let record = group.reports().of(node);
+        let contact = record.and_then(|record| record.contact);
         Listed {
             node: member.node,
             role,
-            state: watched.state,
+            state: self.0[&node].state,
             address: member.client_address,
             cluster_port: group.fsm().cluster_port(member.node),
-            sentinel_port: 0,
+            sentinel_port: record.and_then(|record| record.sentinel_port).unwrap_or(0),
             durable: durable_index(group, node).0,
-            silence: watched.report.map_or(Duration::ZERO, |report| now.since(report.at)),
+            silence: contact.map_or(Duration::ZERO, |contact| now.since(contact.at)),
             is_leader: member.leader,
             is_named: false,
             is_own: node == raft.id(),
         }
     }
+}
+
+/// Whether a member's reports arrive. One that has never reported isn't down for that alone.
+pub fn is_reporting(group: &Group, node: NodeId) -> bool {
+    group.reports().of(node).is_some_and(|record| record.contact.is_some())
 }
 
 /// The last entry that a member is known to have on its disk, or 0.
@@ -133,18 +120,23 @@ pub fn durable_index(group: &Group, node: NodeId) -> Index {
 
 impl Watched {
     /// Returns the state that follows from the reports. `last` is the end of this node's log.
-    fn state_by_reports(&mut self, now: Time, is_silent: Option<bool>, last: Index) -> MemberState {
-        let has_stopped = self.report.is_some_and(|report| now >= report.at + OUT_OF_TOUCH_AFTER);
+    fn state_by_reports(
+        &mut self,
+        now: Time,
+        contact: Option<Contact>,
+        is_silent: Option<bool>,
+        last: Index,
+    ) -> MemberState {
+        let has_stopped = self.has_reported && contact.is_none();
         if has_stopped || is_silent == Some(true) {
-            self.report = None;
+            self.has_reported = false;
             self.down_at = now;
             return MemberState::Down;
         }
 
-        if let Some(report) = &mut self.report {
+        if let Some(contact) = contact {
             // The entry of the goal may have been replaced.
-            report.goal = report.goal.min(last);
-            let has_caught_up = report.applied >= report.goal;
+            let has_caught_up = contact.applied >= contact.goal.min(last);
             return if has_caught_up { MemberState::Serving } else { MemberState::Loading };
         }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::raft::{Index, NodeId, Raft, Time};
-use crate::replica::group::{Group, PeerMessage};
+use crate::replica::group::{Group, MemberReport, Topic};
 use crate::request::warnings::{self, Warning};
 use crate::request::{Problem, Severity};
 
@@ -19,10 +19,6 @@ const SLOW_SYNC: Duration = Duration::from_millis(100);
 
 /// The time between two looks at the members.
 const LOOK_INTERVAL: Duration = Duration::from_millis(50);
-
-/// A report is repeated after this time, and forgotten after the second one.
-const REPEAT_INTERVAL: Duration = Duration::from_millis(500);
-const REPORT_LIFETIME: Duration = Duration::from_secs(3);
 
 /// The problem of a member that doesn't store.
 pub fn stalled(raft: &Raft, node: NodeId) -> Problem {
@@ -56,14 +52,7 @@ struct Awaited {
     since: Time,
 }
 
-/// The problems that a node has reported at one time.
-#[derive(Debug, Default)]
-struct ProblemReport {
-    problems: Vec<Problem>,
-    at: Time,
-}
-
-/// The problems that this node sees, and those that it was told.
+/// The problems that this node sees.
 #[derive(Debug, Default)]
 pub struct Problems {
     /// The results of the server's checks.
@@ -72,47 +61,38 @@ pub struct Problems {
     pub gone: Vec<NodeId>,
     /// The awaited entry of each member that this node watches.
     awaited: BTreeMap<NodeId, Awaited>,
-    /// The last report of each member.
-    reports: BTreeMap<NodeId, ProblemReport>,
-    /// The last report of this node.
-    sent: ProblemReport,
+    /// The problems in its last report.
+    sent: Vec<Problem>,
     look_at: Time,
     is_ready: bool,
 }
 
 impl Problems {
-    pub fn on_report(&mut self, raft: &Raft, now: Time, from: NodeId, problems: &[Problem]) {
-        if raft.membership().contains(from) {
-            self.reports.insert(from, ProblemReport { problems: problems.to_vec(), at: now });
-        }
-    }
-
     /// Follows the disks. Returns the report for the other members, if one is due.
     pub fn check_disks_and_report(
         &mut self,
         group: &Group,
         now: Time,
         is_ready: bool,
-    ) -> Option<PeerMessage> {
+    ) -> Option<MemberReport> {
         if now < self.look_at && is_ready == self.is_ready {
             return None;
         }
         self.look_at = now + LOOK_INTERVAL;
         self.is_ready = is_ready;
-        self.reports.retain(|_, report| now < report.at + REPORT_LIFETIME);
 
         let raft = group.raft();
         let next = |(node, _)| Some((node, self.next_awaited(raft, now, node)?));
         self.awaited = raft.membership().iter().filter_map(next).collect();
 
         let seen = self.seen(group, now);
-        let is_repeated = !seen.is_empty() && now >= self.sent.at + REPEAT_INTERVAL;
-        let is_due = is_repeated || seen != self.sent.problems;
+        let is_repeated = !seen.is_empty() && group.reports().is_due(Topic::Problems, now);
+        let is_due = is_repeated || seen != self.sent;
         if !is_due {
             return None;
         }
-        self.sent = ProblemReport { problems: seen.clone(), at: now };
-        Some(PeerMessage::Problems(seen))
+        self.sent.clone_from(&seen);
+        Some(MemberReport::Problems(seen))
     }
 
     /// The entry that a member still lacks, or else the last of the log. `None` if this node doesn't
@@ -193,7 +173,7 @@ impl Problems {
     /// All known problems of the present members. Several nodes may have reported the same one.
     pub fn all(&self, group: &Group, now: Time) -> Vec<Problem> {
         let mut all = self.seen(group, now);
-        all.extend(self.reports.values().flat_map(|report| &report.problems).cloned());
+        all.extend(group.reports().iter().flat_map(|(_, record)| record.problems()).cloned());
         let is_member = |node| group.raft().membership().contains(NodeId(node));
         all.retain(|problem| is_member(problem.node) && is_member(problem.peer));
         all

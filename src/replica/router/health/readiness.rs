@@ -55,13 +55,11 @@ pub struct Monitor {
 impl Monitor {
     /// Notes what a message tells about the members and the log.
     pub fn on_message(&mut self, raft: &Raft, now: Time, from: NodeId, message: &PeerMessage) {
-        self.members.on_message(raft, now, from, message);
         if self.leaderless_since.is_some() && raft.membership().is_voter(from) {
             self.heard_at.insert(from, now);
         }
 
         match message {
-            PeerMessage::Problems(problems) => self.problems.on_report(raft, now, from, problems),
             PeerMessage::Report(report) if report.leads && report.term >= self.reported_term => {
                 self.reported_term = report.term;
                 self.reported_silent = report.silent.clone();
@@ -129,12 +127,10 @@ impl Monitor {
     }
 
     /// Tells the other members about the problems that this node sees, if that is due.
-    pub fn report(&mut self, group: &Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
-        let raft = group.raft();
+    pub fn report(&mut self, group: &mut Group, now: Time, out: &mut Vec<(NodeId, PeerMessage)>) {
         let is_ready = self.is_ready(group);
         if let Some(report) = self.problems.check_disks_and_report(group, now, is_ready) {
-            let others = raft.membership().iter().filter(|&(node, _)| node != raft.id());
-            out.extend(others.map(|(node, _)| (node, report.clone())));
+            group.send_report(now, report, out);
         }
     }
 

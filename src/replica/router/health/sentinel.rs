@@ -32,11 +32,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::directory::{MemberStates, Objections};
+use super::directory::{Objections, is_reporting};
 use super::events::Events;
 use super::readiness::Monitor;
 use crate::raft::{NodeId, Raft, Time};
-use crate::replica::group::{Group, MasterChoice, PeerMessage, SentinelReport};
+use crate::replica::group::{
+    Group, MasterChoice, MemberReport, PeerMessage, SentinelReport, Topic,
+};
 use crate::replica::router::forwarding::peers::Peers;
 use crate::replica::router::outbox::Outbox;
 use crate::replica::router::pubsub::delivery::Audiences;
@@ -46,9 +48,6 @@ use crate::request::{Availability, MemberInfo, Severity};
 
 /// The time between two looks at the members.
 const LOOK_INTERVAL: Duration = Duration::from_millis(25);
-
-/// The time after which a report is repeated.
-const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node that has had no leader for this time, and for this many election timeouts, names stand-ins.
 /// An election ends sooner, and by then the members that have stopped reporting count as down.
@@ -74,8 +73,6 @@ pub struct Sentinel {
     pub directory: Arc<Directory>,
     /// The latest choice of a leader that this node knows.
     choice: Option<MasterChoice>,
-    /// The sentinel ports that the other members have reported.
-    ports: BTreeMap<NodeId, u16>,
     /// The member that this node names.
     named: Option<NodeId>,
     failover: Option<Failover>,
@@ -88,24 +85,22 @@ pub struct Sentinel {
     events: Events,
     last_leader: Option<NodeId>,
     look_at: Time,
-    report_at: Time,
     /// The members at the time of the last report.
     reported_to: Vec<NodeId>,
 }
 
 impl Sentinel {
-    /// Takes the report of another node.
-    pub fn on_report(&mut self, raft: &Raft, from: NodeId, report: SentinelReport) {
-        if !raft.membership().contains(from) {
+    /// Follows the report of another node, before the group stores it.
+    pub fn on_report(&mut self, group: &mut Group, from: NodeId, report: SentinelReport) {
+        if !group.raft().membership().contains(from) {
             return;
         }
 
-        let old_port = self.ports.insert(from, report.port);
-        let is_new = old_port != Some(report.port);
+        let old_port = group.reports().of(from).and_then(|record| record.sentinel_port);
         // One of the two nodes lacks something, and a client may be waiting for it.
-        if is_new || report.choice != self.choice {
+        if old_port != Some(report.port) || report.choice != self.choice {
             self.choice = self.choice.max(report.choice);
-            self.report_at = Time::ZERO;
+            group.reports_mut().hasten(Topic::Sentinel);
             self.look_at = Time::ZERO;
         }
     }
@@ -139,7 +134,7 @@ impl Sentinel {
     /// has built a new directory, even if that equals the old one.
     pub fn refresh_directory(
         &mut self,
-        group: &Group,
+        group: &mut Group,
         monitor: &mut Monitor,
         audiences: &Audiences,
         clients: &mut Clients,
@@ -160,12 +155,14 @@ impl Sentinel {
         }
 
         let unfit = self.find_unfit(group, monitor, peers, now);
+        let old_choice = self.choice;
         let master = self.choose(group, &unfit, now);
         self.named = master.filter(|&node| group.raft().membership().contains(node)).or(self.named);
         // A new member asks for the choice by its own report. Without the choice, it would replace
         // a healthy master when it becomes the leader.
-        let members = group.raft().membership().iter().map(|(node, _)| node);
-        if now >= self.report_at || !members.eq(self.reported_to.iter().copied()) {
+        let has_new_members = !member_ids(group).eq(self.reported_to.iter().copied());
+        let has_news = has_new_members || self.choice != old_choice;
+        if has_news || group.reports().is_due(Topic::Sentinel, now) {
             self.report(group, messages, now);
         }
 
@@ -207,7 +204,7 @@ impl Sentinel {
 
         // A leader that is cut off must not choose, because all other nodes seem down to it.
         if raft.leader() == Some(raft.id()) && !raft.leads_without_majority(now) {
-            self.confirm(raft, self.master().filter(may_stay).unwrap_or(raft.id()), now);
+            self.confirm(raft, self.master().filter(may_stay).unwrap_or(raft.id()));
         }
 
         self.failover.take_if(|failover| failover.until <= now);
@@ -223,7 +220,6 @@ impl Sentinel {
             // The leader's first choice in its term has the number 0, and may still be in flight.
             let choice = MasterChoice { term: raft.term(), number: 1, master: leader };
             self.choice = self.choice.max(Some(choice));
-            self.report_at = now;
         }
         self.master()
     }
@@ -256,7 +252,7 @@ impl Sentinel {
     }
 
     /// Makes a node the choice of this leader.
-    fn confirm(&mut self, raft: &Raft, master: NodeId, now: Time) {
+    fn confirm(&mut self, raft: &Raft, master: NodeId) {
         let number = match self.choice {
             // Another node leads already.
             Some(last) if last.term > raft.term() => return,
@@ -267,20 +263,13 @@ impl Sentinel {
             _ => 0,
         };
         self.choice = Some(MasterChoice { term: raft.term(), number, master });
-        self.report_at = now;
     }
 
     /// Tells the other members the latest choice and this node's sentinel port.
-    fn report(&mut self, group: &Group, messages: &mut Vec<(NodeId, PeerMessage)>, now: Time) {
-        let own = group.raft().id();
-        let members = group.raft().membership();
+    fn report(&mut self, group: &mut Group, messages: &mut Vec<(NodeId, PeerMessage)>, now: Time) {
         let report = SentinelReport { choice: self.choice, port: group.config().sentinel_port };
-        let others = members.iter().filter(|&(node, _)| node != own);
-        messages.extend(others.map(|(node, _)| (node, PeerMessage::Sentinel(report))));
-
-        self.ports.retain(|&node, _| members.contains(node));
-        self.reported_to = members.iter().map(|(node, _)| node).collect();
-        self.report_at = now + REPORT_INTERVAL;
+        group.send_report(now, MemberReport::Sentinel(report), messages);
+        self.reported_to = member_ids(group).collect();
     }
 
     /// Builds the directory, which lists the members as clients are told about them.
@@ -293,12 +282,8 @@ impl Sentinel {
     ) -> Directory {
         let raft = group.raft();
         let list = |member: MemberInfo| {
-            let node = NodeId(member.node);
-            Listed {
-                sentinel_port: self.ports.get(&node).copied().unwrap_or(0),
-                is_named: Some(node) == master,
-                ..monitor.members.describe(group, now, member)
-            }
+            let is_named = Some(NodeId(member.node)) == master;
+            Listed { is_named, ..monitor.members.describe(group, now, member) }
         };
         let is_of_read_replica = match raft.membership().contains(raft.id()) {
             true => raft.membership().is_read_replica(raft.id()),
@@ -313,12 +298,12 @@ impl Sentinel {
             Some(since) if now >= since + stand_in_patience => {
                 // The voters fall silent one by one while this node is being cut off itself.
                 let was_lost = |down_since: Time| down_since + stand_in_patience <= since;
-                self.choose_stand_ins(&members, &monitor.members, was_lost)
+                self.choose_stand_ins(group, &members, was_lost)
             }
             _ => Vec::new(),
         };
         let takes_cluster_clients = |&voter: &u128| {
-            group.fsm().cluster_port(voter) > 0 && !monitor.members.is_reporting(NodeId(voter))
+            group.fsm().cluster_port(voter) > 0 && !is_reporting(group, NodeId(voter))
         };
         let cluster_stand_in = stand_ins.iter().copied().find(takes_cluster_clients);
 
@@ -348,18 +333,22 @@ impl Sentinel {
     /// partition, unless all others report.
     fn choose_stand_ins(
         &self,
+        group: &Group,
         members: &[Listed],
-        states: &MemberStates,
         was_lost: impl Fn(Time) -> bool,
     ) -> Vec<u128> {
         let is_other_voter = |member: &&Listed| member.role == MemberRole::Voter && !member.is_own;
         let mut voters = Vec::from_iter(members.iter().filter(is_other_voter));
         voters.retain(|voter| !self.down_since.get(&voter.node).copied().is_some_and(&was_lost));
 
-        let is_out_of_touch = |voter: &&Listed| !states.is_reporting(NodeId(voter.node));
+        let is_out_of_touch = |voter: &&Listed| !is_reporting(group, NodeId(voter.node));
         if voters.iter().any(is_out_of_touch) {
             voters.retain(is_out_of_touch);
         }
         voters.iter().map(|voter| voter.node).collect()
     }
+}
+
+fn member_ids(group: &Group) -> impl Iterator<Item = NodeId> {
+    group.raft().membership().iter().map(|(node, _)| node)
 }
