@@ -283,7 +283,7 @@ bench-release: ## build the last release for speed, so that `make bench` measure
 instructions: RELEASED = $(abspath $(TARGET))/released/$(RELEASE)-release
 instructions: BIN = $(or $(PROGRAMS),$(TARGET)/release)
 instructions: ## count the CPU instructions per request, beside the last release and Valkey
-## ONLY=leader selects rows; PROGRAMS=folder measures another build
+## ONLY=SET selects rows; PROGRAMS=folder measures another build
 	@$(if $(PROGRAMS),:,$(MAKE) --no-print-directory build PROFILE=release)
 	@CARGO='$(CARGO)' bash tools/build-release.sh $(RELEASE_COMMIT) '$(RELEASED)' '$(abspath $(TARGET))' release
 	@$(SETTINGS) ONLY='$(ONLY)' RELEASED='$(RELEASED)' PATH="$(SERVERS)/redis/bin:$(SERVERS)/valkey/bin:$$PATH" \

@@ -1,18 +1,22 @@
 #!/usr/bin/env bash
-# Counts the CPU instructions that a server needs per request: this version, the last release, and
-# a lone Valkey that syncs each write. It names each row that has risen by more than 3 % since the release.
-# Counts vary less than times do, but on a busy machine those without a pipeline can be a quarter higher.
-# This needs valgrind, which slows everything down fifty times, faketime and redis-benchmark.
+# Counts the CPU instructions that a request takes, at a lone node and at three nodes: in this version,
+# in the last release, and in a lone Valkey that syncs each write. It names each row that has risen by
+# more than 2 % since the release. Two runs agree within 3 % for pipelines, and within 10 % without.
+# This needs valgrind, faketime and Python.
+#
+# The tables also have the simulated misses of an instruction cache of 32 KiB, the number of requests
+# that share a poll of the event loop, and the CPU time of a run without valgrind.
 #
 #   RELEASED  the folder with the last release, built with the same settings as CACHED
 #   ONLY      counts only the rows whose title contains this text; `|` separates several texts
 set -euo pipefail
 
+here=$(dirname "$0")
 NODES=3
 work=$(mktemp -d "${TMPDIR:-/tmp}/raftcache-bench.XXXXXX")
 DATA=$work
 # shellcheck source=tools/nodes.sh
-source "$(dirname "$0")/../nodes.sh"
+source "$here/../nodes.sh"
 
 # An orderly stop would take minutes if the nodes' clocks are slowed.
 kill_everything() {
@@ -22,7 +26,7 @@ kill_everything() {
 trap 'kill_everything; rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM
 
-for tool in valgrind faketime redis-benchmark redis-cli; do
+for tool in valgrind faketime python3 redis-cli; do
     command -v "$tool" >/dev/null || { echo "$tool is not installed"; exit 1; }
 done
 
@@ -33,193 +37,233 @@ limiter="local count = redis.call('INCR', KEYS[1])
     if count > tonumber(ARGV[2]) then return 0 end
     return 1"
 limiter_digest=$(printf %s "$limiter" | sha1sum | cut -d ' ' -f 1)
+limit="EVALSHA $limiter_digest 1 limit:# 9000000000000 100"
 
-# Each row has its title, its requests, its clients, its pipeline and its command. The title begins
-# with the place of the node that is counted: one that is alone, or the leader or a follower of three.
-# redis-benchmark sends only one kind of command, so cachecli sends the mix, for a fixed time.
+# Each row has its title, its requests, its clients, its pipeline and its commands. The clients of three
+# nodes connect to the leader, unless the title says otherwise. Collections have about ten members.
 all_rows=(
-    "alone: SET, 1 client|1000|1|1|SET key:__rand_int__ $value"
-    "alone: SET, pipeline of 16|16000|50|16|SET key:__rand_int__ $value"
-    "alone: HSET, pipeline of 16|16000|50|16|HSET hash:__rand_int__ field $value"
-    "alone: GET|8000|50|1|GET key:__rand_int__"
-    "alone: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
-    "alone: HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
-    "alone: EVAL, pipeline of 16|4000|50|16|EVAL $script 1 key:__rand_int__ $value"
-    "alone: 9 GETs to 1 SET, of 16||50|16|mix"
-    "leader: GET|8000|50|1|GET key:__rand_int__"
-    "leader: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
-    "leader: HGET, pipeline of 16|16000|50|16|HGET hash:__rand_int__ field"
-    "leader: RPOP of an empty list|8000|50|1|RPOP list:__rand_int__"
-    "leader: limiter, 200 in flight|8000|1|200|EVALSHA $limiter_digest 1 count:__rand_int__ 9000000000000 100"
-    "leader: XADD to a capped stream|16000|50|16|XADD jobs MAXLEN ~ 10000 * field $value"
-    "follower: GET, pipeline of 16|16000|50|16|GET key:__rand_int__"
+    "GET|6400|1|32|GET key:#"
+    "GET, at a follower|6400|1|32|GET key:#"
+    "HLEN|6400|1|32|HLEN hash:#"
+    "HGET|6400|1|32|HGET hash:# field5"
+    "SET|6400|1|32|SET key:# $value"
+    "INCR|6400|1|32|INCR count:#"
+    "HSET|3200|1|32|HSET hash:# field5 one;HSET hash:# field5 other"
+    "SADD or SREM|3200|1|32|SADD set:# new;SREM set:# new"
+    "LPUSH or RPOP|3200|1|32|LPUSH list:# new;RPOP list:#"
+    "XADD to a capped stream|3200|1|32|XADD jobs MAXLEN ~ 2000 * field $value"
+    "PUBLISH|3200|1|32|PUBLISH channel:# $value"
+    "EVAL|1600|1|32|EVAL $script 1 key:# $value"
+    "Ten GETs to one SET|6400|1|32|$(printf 'GET key:#;%.0s' {1..10})SET key:# $value"
+    "A limiter, 200 in flight|2000|1|200|$limit"
+    "GET, 50 clients|3000|50|1|GET key:#"
+    "SET, 50 clients|3000|50|1|SET key:# $value"
+    "RPOP of nothing, 50 clients|3000|50|1|RPOP absent:#"
+    "GET, 1 client|500|1|1|GET key:#"
+    "SET, 1 client|500|1|1|SET key:# $value"
 )
 mapfile -t rows < <(printf '%s\n' "${all_rows[@]}" | awk -F '|' -v only="${ONLY:-}" '
     BEGIN { count = split(only "|", texts, "|") - 1 }
     { for (i = 1; i <= count; i++) if (texts[i] == "" || index($1, texts[i])) { print; next } }')
 ((${#rows[@]} > 0)) || { echo "ONLY=$ONLY: no row has this text in its title" >&2; exit 2; }
 
-ask() { redis-cli -h "$HOST" -p "$PORT_BASE" "$@" 2>/dev/null; }
-takes_writes() { [[ $(ask set ready yes) == OK ]]; }
-control() { callgrind_control "$1" "${pids[1]}" >/dev/null 2>&1; }
+# A run for the CPU time has this many times the requests.
+TIMED_RUNS=10
 
-# send REQUESTS CLIENTS PIPELINE COMMAND: uses 2,000 keys, and fails at the first error reply.
+# A node that delays a sync under faketime waits until the next write comes, so this has a timeout.
+says_ok() { [[ $(timeout 3 redis-cli -h "$HOST" -p "$PORT_BASE" "$@" 2>/dev/null) == OK ]]; }
+
+# send TITLE REQUESTS CLIENTS PIPELINE COMMANDS
 send() {
-    local words
-    read -ra words <<<"$4"
-    # Without the timeout, it would wait for ever for a server that has crashed.
-    timeout 300 redis-benchmark -h "$HOST" -p "$PORT_BASE" -q -r 2000 -n "$1" -c "$2" -P "$3" "${words[@]}" >/dev/null
+    local port=$PORT_BASE
+    if [[ $1 == *follower* ]] && ((NODES > 1)); then port=$((PORT_BASE + 1)); fi
+    python3 "$here/pipelines.py" "$HOST" "$port" "${@:2}"
 }
 
-# send_mix DURATION CLIENTS PIPELINE FLAG…: sends nine GETs to one SET, on 2,000 other keys.
-send_mix() {
-    "$CACHECLI" bench --addr "$HOST:$PORT_BASE" --protocol resp --keys 2000 --value-bytes 100 --read-share 0.9 \
-        --timeout-ms 300000 --keep-keys --duration "$1" --clients "$2" --pipeline "$3" "${@:4}" >/dev/null
+# Stores the keys of all rows.
+fill() {
+    local writes="SET key:# $value;INCR count:#;XADD jobs * field $value;$limit"
+    writes+=";HSET hash:# $(printf 'field%d value ' {0..9})"
+    writes+=";SADD set:# $(printf 'member%d ' {0..9});RPUSH list:# $(printf 'item%d ' {0..9})"
+    wait_for "the server" says_ok set ready yes
+    [[ $(redis-cli -h "$HOST" -p "$PORT_BASE" script load "$limiter") == "$limiter_digest" ]]
+    send fill 14000 1 70 "$writes"
 }
 
-count_commands() { ask info stats | tr -d '\r' | sed -n 's/^total_commands_processed://p'; }
-
-# Prints the selected rows whose place matches this pattern. Fails if there are none.
-rows_at() { printf '%s\n' "${rows[@]}" | grep -E "^($1):"; }
-
-# All servers get this environment, and the first one runs under this command.
+# All servers get this environment. The first `counted` of them run under valgrind.
 environment=()
-counter=(valgrind --tool=callgrind --callgrind-out-file="$work/counts" --instr-atstart=no)
+counted=0
 
 # start NUMBER COMMAND…
 start() {
     local command=("${@:2}")
-    if (($1 == 1)); then command=("${counter[@]}" "${command[@]}"); fi
+    if (($1 <= counted)); then
+        command=(valgrind --tool=callgrind --callgrind-out-file="$work/counts$1" --instr-atstart=no
+            --cache-sim=yes "--I1=32768,8,64" --compress-strings=no "${command[@]}")
+    fi
     env "${environment[@]}" "${command[@]}" >>"$work/log$1" 2>&1 </dev/null &
     pids[$1]=$!
 }
 
-# Stores the keys in the first server.
-fill() {
-    wait_for "the server" takes_writes
-    send 16000 50 16 "SET key:__rand_int__ $value"
-    send 16000 50 16 "HSET hash:__rand_int__ field $value"
-    send 16000 50 16 "XADD jobs * field $value"
-    [[ $(ask script load "$limiter") == "$limiter_digest" ]]
-    send 16000 50 16 "EVALSHA $limiter_digest 1 count:__rand_int__ 9000000000000 100"
-    send_mix 100ms 50 16
-}
-
-# measure NAME PLACE: appends the first server's count for each row at that place to the file NAME.
-measure() {
-    local requests clients pipeline command before total
-    # Under valgrind every request is slow. Writing them all to the slow log would be counted, too.
-    [[ $(ask config set slowlog-log-slower-than -1) == OK ]]
-
-    while IFS='|' read -r -u 3 _ requests clients pipeline command; do
-        before=$(count_commands)
-        control --instr=on
-        if [[ $command == mix ]]; then
-            send_mix 8s "$clients" "$pipeline" --no-prepare
-        else
-            send "$requests" "$clients" "$pipeline" "$command"
-        fi
-        control --instr=off
-        requests=${requests:-$(($(count_commands) - before))}
-        control --dump
-
-        # The sum in the file itself is 0 once counting is off.
-        total=$(callgrind_annotate "$work"/counts.* 2>/dev/null | awk '/PROGRAM TOTALS/ { print $1 }' | tr -d ,)
-        rm "$work"/counts.*
-        ((total > 0)) || { echo "$1: nothing was counted" >&2; return 1; }
-        echo $((total / requests)) >>"$work/$1"
-    done 3< <(rows_at "$2")
-}
-
-# start_nodes PROGRAM: starts all nodes. Releases up to 0.8 have another default read mode.
+# start_nodes PROGRAM: starts all nodes, and makes the first one the leader.
 start_nodes() {
     local number flags
     for number in $(members); do
         flags_of "$number"
-        start "$number" "$1" "${flags[@]}" --io-threads 1 --request-timeout-ms 600000 --read-mode read-index
+        start "$number" "$1" "${flags[@]}" --io-threads 1 --request-timeout-ms 600000
     done
+    wait_for "the nodes" all_ready
+    wait_for "the election timeout" says_ok config set election-timeout-ms 10000
+    [[ $(nodes_with_role leader) == node1 ]] || cli transfer node1 >/dev/null
     wait_for "the nodes" all_ready
 }
 
-# measure_alone NAME PROGRAM
-measure_alone() {
-    local NODES=1 DATA=$work/$1.alone
-    rows_at alone >/dev/null || return 0
+# control OPTION: passes a command to valgrind in each counted server.
+control() { callgrind_control "$1" "${pids[@]:1:counted}" >/dev/null 2>&1; }
+
+# Prints the instructions and the misses per request, and the requests per poll, of a counted server.
+read_counts() {
+    awk -v requests="$2" '
+        /^totals:/ { instructions = $2; misses = $5 }
+        /^cfn=/ { is_poll = /=epoll_wait/ }
+        /^calls=/ && is_poll { polls += substr($1, 7) }
+        END {
+            if (!instructions) exit 1
+            printf "%d %d %.1f ", instructions / requests, misses / requests, requests / (polls ? polls : 1)
+        }' "$work/counts$1".*
+    rm "$work/counts$1".*
+}
+
+# count_rows NAME: writes a line for each row to the file NAME.counts.
+count_rows() {
+    local title requests clients pipeline commands number
+    # Under valgrind, every request would enter the slow log.
+    for number in $(seq "$counted"); do
+        redis-cli -h "$HOST" -p $((PORT_BASE + number - 1)) config set slowlog-log-slower-than -1 >/dev/null
+    done
+    control --instr=on
+
+    while IFS='|' read -r -u 3 title requests clients pipeline commands; do
+        control --zero
+        send "$title" "$requests" "$clients" "$pipeline" "$commands"
+        control --dump
+        for number in $(seq "$counted"); do read_counts "$number" "$requests"; done
+        echo
+    done 3< <(printf '%s\n' "${rows[@]}") >"$work/$1.counts"
+}
+
+# Prints the CPU time of all threads of all servers, in nanoseconds.
+cpu_time() {
+    local pid
+    for pid in "${pids[@]}"; do cat "/proc/$pid"/task/*/schedstat; done |
+        awk '{ sum += $1 } END { printf "%.0f", sum }'
+}
+
+# time_rows NAME: writes the nanoseconds per request of each row to the file NAME.times.
+time_rows() {
+    local title requests clients pipeline commands before
+    while IFS='|' read -r -u 3 title requests clients pipeline commands; do
+        before=$(cpu_time)
+        send "$title" $((requests * TIMED_RUNS)) "$clients" "$pipeline" "$commands"
+        echo $((($(cpu_time) - before) / (requests * TIMED_RUNS)))
+    done 3< <(printf '%s\n' "${rows[@]}") >"$work/$1.times"
+}
+
+# measure_nodes NAME PROGRAM NODES
+measure_nodes() {
+    local NODES=$3 DATA=$work/$1.timed environment=() counted=0
     find_ports
     start_nodes "$2"
     fill
-    measure "$1" alone
+    time_rows "$1"
     stop_everything
-}
 
-# bootstrap PROGRAM: creates a cluster with the keys, and stops it. No node could join under
-# faketime, where a thread's wait for a timeout never ends.
-bootstrap() {
-    local counter=()
-    start_nodes "$1"
+    # No node could join under faketime, where a thread's wait for a timeout never ends.
+    DATA=$work/$1.counted
+    start_nodes "$2"
     fill
     stop_everything
-}
-
-# writes_soon COMMAND…: for the same reason, a node that delays a sync waits until the next write comes.
-writes_soon() { [[ $(timeout 3 redis-cli -h "$HOST" -p "$PORT_BASE" "$@") == OK ]]; }
-
-# lead NUMBER: makes this node the leader.
-lead() { [[ $(nodes_with_role leader) == "node$1" ]] || cli transfer "node$1" >/dev/null; }
-
-# measure_three NAME PROGRAM: counts with clocks that are slowed 400 times. Otherwise the timers
-# would fire fifty times as often per request as they do without valgrind.
-measure_three() {
-    local DATA=$work/$1.three environment=()
-    rows_at 'leader|follower' >/dev/null || return 0
-    find_ports
-    bootstrap "$2"
 
     # The binary `faketime` would remain the parent process of a node, so only its library is used.
     environment=("LD_PRELOAD=$(faketime now printenv LD_PRELOAD)" "FAKETIME_TIMESTAMP_FILE=$work/clock")
     environment+=(FAKETIME_CACHE_DURATION=1 FAKETIME_XRESET=1 NO_FAKE_STAT=1)
+    counted=$((NODES > 1 ? 2 : 1))
     echo '+0 x1' >"$work/clock"
     start_nodes "$2"
 
-    # Each node reads the file once a second, so for that long their clocks have different speeds.
-    wait_for "the election timeout" writes_soon config set election-timeout-ms 10000
-    wait_for "the nodes" all_ready
+    # The clocks are slowed 400 times, or the timers would fire far more often per request than they do
+    # without valgrind. Each node reads the file once a second.
     echo '+0 x0.0025' >"$work/clock.new"
     mv "$work/clock.new" "$work/clock"
     sleep 2
 
     # By the slow clocks, syncs are quick. After these, no node delays one any more.
-    for _ in 1 2 3 4; do wait_for "a write" writes_soon set ready yes; done
-
-    lead 1
-    measure "$1" leader
-    lead 2
-    measure "$1" follower
+    for _ in 1 2 3 4; do wait_for "a write" says_ok set ready yes; done
+    count_rows "$1"
     kill_everything
 }
 
-measure_alone ours "$CACHED"
-measure_three ours "$CACHED"
-measure_alone release "${RELEASED:?}/cached"
-measure_three release "$RELEASED/cached"
-if command -v valkey-server >/dev/null; then
-    find_ports
-    # Its title would overwrite the environment, from which valgrind makes the names of its pipes.
-    start 1 valkey-server --bind "$HOST" --port "$PORT_BASE" --dir "$work" --save '' \
-        --appendonly yes --appendfsync always --set-proc-title no
-    fill
-    measure valkey '.*'
-else
-    [[ ${CI:-} != true ]] || { echo "valkey-server is not installed, and CI=true" >&2; exit 1; }
-    touch "$work/valkey"
-fi
+measure_valkey() {
+    local NODES=1 counted step
+    for step in time_rows count_rows; do
+        if [[ $step == count_rows ]]; then counted=1; else counted=0; fi
+        find_ports
+        mkdir "$work/$step"
+        # Its title would overwrite the environment, from which valgrind makes the names of its pipes.
+        start 1 valkey-server --bind "$HOST" --port "$PORT_BASE" --dir "$work/$step" --save '' \
+            --appendonly yes --appendfsync always --set-proc-title no --hz 1
+        fill
+        "$step" valkey
+        kill_everything
+    done
+}
 
-printf '%s\n' "${rows[@]%%|*}" | paste - "$work/ours" "$work/release" "$work/valkey" | awk -F '\t' '
-    BEGIN { printf "%-32s %9s %9s %6s %9s %6s\n", "", "now", "release", "ratio", "Valkey", "ratio" }
-    {
-        printf "%-32s %9d %9d %6.2f", $1, $2, $3, $2 / $3
-        if ($4) printf " %9d %6.2f", $4, $2 / $4
-        print ""
-        if ($2 > 1.03 * $3) risen = risen sprintf("%s has risen by %.0f %%.\n", $1, 100 * $2 / $3 - 100)
+command -v valkey-server >/dev/null || { echo "valkey-server is not installed"; exit 1; }
+measure_nodes alone "$CACHED" 1
+measure_nodes three "$CACHED" 3
+measure_nodes released-alone "${RELEASED:?}/cached" 1
+measure_nodes released-three "$RELEASED/cached" 3
+measure_valkey
+
+# columns NAME…: prints the title of each row, and then the counts and the time of these measurements.
+columns() {
+    local name files=()
+    for name in "$@"; do files+=("$work/$name.counts" "$work/$name.times"); done
+    paste -d '|' <(printf '%s\n' "${rows[@]%%|*}") <(paste "${files[@]}")
+}
+
+columns alone released-alone valkey | awk -F '|' -v risen="$work/risen" '
+    BEGIN {
+        format = "%-28s %8s %8s %6s %8s %6s %7s %7s %8s %6s %8s %7s\n"
+        printf "%-28s %40s %15s %8s %23s\n", "", "instructions", "misses", "requests", "CPU time, µs"
+        printf format, "a lone node", "now", "release", "ratio", "Valkey", "ratio", "now", "Valkey", "per poll",
+            "now", "release", "Valkey"
     }
-    END { printf "\n%s", risen ? risen : "No row has risen by more than 3 %.\n" }'
+    function us(ns) { return sprintf("%.1f", ns / 1000) }
+    {
+        split($2, n, " ")
+        printf format, $1, n[1], n[5], sprintf("%.2f", n[1] / n[5]), n[9], sprintf("%.2f", n[1] / n[9]),
+            n[2], n[10], n[3], us(n[4]), us(n[8]), us(n[12])
+        if (n[1] > 1.02 * n[5]) printf "%s, alone, has risen by %.0f %%.\n", $1, 100 * n[1] / n[5] - 100 >>risen
+    }'
+
+# The second follower is taken to do what the first does, except for the clients of the first.
+columns three released-three | awk -F '|' -v risen="$work/risen" '
+    BEGIN {
+        format = "%-28s %8s %8s %8s %8s %6s %7s %8s %6s %8s\n"
+        printf "\n%-28s %42s %7s %8s %15s\n", "", "instructions", "misses", "requests", "CPU time, µs"
+        printf format, "three nodes", "leader", "follower", "all", "release", "ratio", "leader", "per poll",
+            "now", "release"
+    }
+    function us(ns) { return sprintf("%.1f", ns / 1000) }
+    {
+        split($2, n, " ")
+        followers = $1 ~ /follower/ ? 1 : 2
+        all = n[1] + followers * n[4]
+        released = n[8] + followers * n[11]
+        printf format, $1, n[1], n[4], all, released, sprintf("%.2f", all / released), n[2], n[3], us(n[7]), us(n[14])
+        if (all > 1.02 * released) printf "%s has risen by %.0f %%.\n", $1, 100 * all / released - 100 >>risen
+    }'
+
+echo
+cat "$work/risen" 2>/dev/null || echo "No row has risen by more than 2 %."

@@ -33,7 +33,7 @@
 #   snapshots        The waits that a snapshot causes.
 #
 # The sections "Large collections", "More cores" and "Shards" of that page are selected by
-# `collections` and `DEL`, `ordering thread`, and `shards:`. `large-failover` needs about 5 GB of
+# `collections` and `DEL`, and `shards:`. `large-failover` needs about 5 GB of
 # memory and 6 GB of disk space.
 #
 # The simulator counts the messages per write of a cluster with 2 and with 33 shards:

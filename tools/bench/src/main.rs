@@ -51,7 +51,6 @@ mod links;
 mod load;
 mod many_keys;
 mod noise;
-mod ordering_thread;
 mod process;
 mod read_replicas;
 mod readme_chart;
@@ -227,7 +226,6 @@ fn raise_descriptor_limit() -> u64 {
 fn measure(settings: &Settings) -> Outcome<Vec<Row>> {
     let mut rows = throughput::measure(settings)?;
     rows.extend(commands::measure(settings)?);
-    rows.extend(ordering_thread::measure(settings)?);
     rows.extend(slow_disk::measure(settings)?);
     if settings.wants(failover::KILLS) {
         rows.extend(failover::measure_kills(settings)?);

@@ -78,11 +78,6 @@ impl Process {
         Ok(time_in(&self.read("stat")?))
     }
 
-    /// Returns the CPU time of the first thread alone.
-    pub fn first_thread_time(&self) -> io::Result<Duration> {
-        Ok(time_in(&self.read(&format!("task/{}/stat", self.child.id()))?))
-    }
-
     /// Whether the process has a child, as Valkey does while it rewrites its log.
     pub fn has_child(&self) -> bool {
         let children = self.read(&format!("task/{}/children", self.child.id()));

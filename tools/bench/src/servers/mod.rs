@@ -101,11 +101,6 @@ impl Server {
         Ok((tally, self.cpu_time()? - before?))
     }
 
-    /// Executes the work through the leader, and calls `begin` once all connections are open.
-    pub fn run_from(&self, work: &Work, begin: &mut dyn FnMut()) -> Outcome<Tally> {
-        run_from(self.speaks, &self.addresses[self.leader..=self.leader], work, begin)
-    }
-
     /// Returns the CPU time that all nodes have used.
     pub fn cpu_time(&self) -> Outcome<Duration> {
         let times = self.nodes.iter().map(Process::cpu_time);
