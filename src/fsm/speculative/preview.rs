@@ -71,9 +71,12 @@ pub struct SpeculativeState {
     seen: u64,
     /// All keys are unknown until this entry is applied.
     unknown_until: u64,
-    /// The last entry that was predicted before the cluster's first write was applied. That write sets
-    /// the base of all versions, so the predicted versions are too low.
+    /// The last index for which anything was predicted before the cluster's first write was applied.
+    /// That write sets the base of all versions, so the predicted versions are too low.
     unversioned_until: u64,
+    /// The index that the running script expects for its entry. Its versions and random choices follow
+    /// from that index, but a change of the members may take it first.
+    expected_index: u64,
     /// The last applied entry when keys were last released, and when none was left.
     released_at: u64,
     emptied_at: u64,
@@ -252,6 +255,7 @@ impl SpeculativeState {
             return None;
         }
 
+        self.expected_index = self.seen + 1;
         self.store.events.0 = Some(Vec::new());
         self.now_ms = self.now_ms.max(fsm.log_time_ms).max(now_ms);
         Some(self.now_ms)
@@ -271,7 +275,7 @@ impl SpeculativeState {
     /// will have the same effect as the script had on the speculative state.
     pub fn end(&mut self, index: Option<u64>, is_certain: bool) {
         self.seen = index.unwrap_or(self.seen);
-        let is_known = is_certain && index.is_some();
+        let is_known = is_certain && index == Some(self.expected_index);
         let Changes { keys: opened, affects_unopened_keys, has_empty_entry, .. } =
             std::mem::take(&mut self.changes);
         if affects_unopened_keys {

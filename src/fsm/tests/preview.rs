@@ -5,7 +5,9 @@ use rand::{RngExt, SeedableRng, rngs::SmallRng};
 
 use super::calls::{any_command, node};
 use super::*;
+use crate::fsm::speculative::preview::dry_run::DryRun;
 use crate::fsm::speculative::preview::{Delay, SpeculativeState};
+use crate::request::Call;
 use crate::tiers::few_or_all;
 
 /// Applies a part of the next entry.
@@ -116,4 +118,28 @@ fn each_speculative_command_has_the_answer_and_the_effect_that_it_has_when_appli
         assert_eq!(leader.contents_hash(), plain.fsm.contents_hash(), "seed {seed}");
     }
     assert!(ahead > 100, "only {ahead} scripts ran behind unapplied entries");
+}
+
+/// A change of the members enters the log although a script holds back other writes.
+#[test]
+fn a_script_whose_index_another_entry_has_taken_predicts_no_version() {
+    let mut leader = node();
+    leader.apply(1, Action::Tick);
+    let key = Key::new("k");
+    let mut speculative = SpeculativeState::default();
+    let run = |speculative: &mut SpeculativeState, fsm: &Fsm, command| {
+        speculative.run(fsm, &Batch::of(command), usize::MAX / 2).unwrap();
+    };
+
+    speculative.release(&leader.fsm);
+    speculative.begin(&leader.fsm, 1).unwrap();
+    run(&mut speculative, &leader.fsm, Command::set(key.clone(), "v"));
+    leader.apply(1, Action::Tick);
+    let taken = leader.fsm.applied();
+    run(&mut speculative, &leader.fsm, Command::Delete(key.clone()));
+
+    let random = DryRun::of(&Batch::of(Command::Call(Call::parse(0, &["SPOP", "k"]).unwrap())));
+    assert!(!speculative.is_reliable(&leader.fsm, &random, taken + 1));
+    speculative.end(Some(taken + 1), true);
+    assert_eq!(speculative.stores_after(&leader.fsm, &key, leader.fsm.version_at(taken)), None);
 }

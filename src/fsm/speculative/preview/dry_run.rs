@@ -134,13 +134,11 @@ impl SpeculativeState {
 
     /// Whether a finished dry run shows what the entry will do if it gets this index.
     pub fn is_reliable(&self, fsm: &Fsm, run: &DryRun, index: u64) -> bool {
-        // Versions and random choices follow from the index, which a change of the members may have
-        // taken meanwhile.
         let uses_random = |step: &Command| match step {
             Command::Call(call) => call.definition().repeats || call.definition().uses_random,
             _ => false,
         };
-        if index != self.seen + 1
+        if index != self.expected_index
             && (tests_version(&run.batch) || steps(&run.batch).any(uses_random))
         {
             return false;
