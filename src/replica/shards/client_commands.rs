@@ -1,7 +1,7 @@
 //! Carries CLIENT KILL, UNBLOCK, PAUSE and UNPAUSE to all other nodes, and sums their answers.
 //!
 //! The client's own node has executed the command already. It sends the command to the other members,
-//! and to one node of each other shard, which does the same in its shard. Each front end answers for
+//! and to one node of each other shard, which does the same in its shard. Each node answers for
 //! its own clients, so a node that only receives a command keeps no record of it.
 //!
 //! The log plays no part: a stored pause would survive restarts and restores. A command is never sent

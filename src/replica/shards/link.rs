@@ -1,9 +1,9 @@
 //! The sending node's end of the tunnels to one other shard.
 //!
-//! A node has at most one tunnel to each other shard. If that breaks, the next one goes to another
-//! node of the shard.
+//! A node sends through one tunnel to each other shard. If that breaks, the next one goes to another
+//! node of the shard. Only blocking pops may [linger](super::lingering) in earlier ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::time::Duration;
 
@@ -44,6 +44,8 @@ enum Loss {
     Traceable(WriteId),
     /// The seal of this table stops it, but only the session of its client has its reply.
     Sealable(WriteId),
+    /// It is a blocking pop, which may have taken an element.
+    Pop,
     /// Nothing is known.
     Unknown,
 }
@@ -52,7 +54,7 @@ impl Loss {
     fn write_id(self) -> Option<WriteId> {
         match self {
             Self::Traceable(write_id) | Self::Sealable(write_id) => Some(write_id),
-            Self::Harmless | Self::Unknown => None,
+            Self::Harmless | Self::Pop | Self::Unknown => None,
         }
     }
 
@@ -72,6 +74,8 @@ pub struct Traffic {
     pub replies: Vec<(Ticket, Reply)>,
     /// The clients that have to be closed, because they may miss messages.
     pub closed: Vec<u64>,
+    /// The tunnels that have to linger, each with its blocking pops.
+    pub given_up: Vec<(u64, BTreeSet<Ticket>)>,
 }
 
 /// The link to another shard.
@@ -185,7 +189,11 @@ impl Link {
             return out.replies.push((ticket, refused(reason)));
         }
 
-        let mut loss = if is_harmless(&request) { Loss::Harmless } else { Loss::Unknown };
+        let mut loss = match auth.blocking_call(&request) {
+            _ if is_harmless(&request) => Loss::Harmless,
+            Some(_) => Loss::Pop,
+            None => Loss::Unknown,
+        };
         let needs_table = Self::needs_table(&request, &auth);
         if let Request::Run { consistency, session, .. } = &mut request {
             // A stale read could miss the client's earlier writes, which may have gone through
@@ -249,7 +257,7 @@ impl Link {
 
     /// Notes that an event has come from the receiving node.
     pub fn note_life(&mut self, now: Time, event: &Tunnel) {
-        // No new tunnel opens while this one leaves, so it must not linger. It waits only for
+        // No new tunnel opens while this one leaves, so it must end soon. It waits only for
         // writes, whose outcome could be lost, and only while the receiving node repeats `Leaving`.
         // A receiving node does that as long as it reaches a leader.
         let has_writes = || self.requests.values().any(|&loss| loss != Loss::Harmless);
@@ -312,7 +320,7 @@ impl Link {
                     self.dedup_tables.indeterminate.add_table(write_id.table);
                     out.replies.push((ticket, unknown()));
                 }
-                Loss::Unknown => out.replies.push((ticket, unknown())),
+                Loss::Pop | Loss::Unknown => out.replies.push((ticket, unknown())),
             }
         }
         self.dedup_tables.indeterminate.on_tunnel_closed();
@@ -341,7 +349,7 @@ impl Link {
         let has_left = self.phase == Phase::Leaving && self.requests.is_empty();
         let beat = self.pulse.beat(now, timeout);
         if has_left || beat == Some(Beat::Silence) {
-            self.emit(Tunnel::Closed, out);
+            self.give_up(out);
             self.on_closed(now + timeout, out);
             return true;
         }
@@ -349,6 +357,23 @@ impl Link {
             self.emit(Tunnel::Alive, out);
         }
         has_changed
+    }
+
+    /// Closes the tunnel, or leaves it to the blocking pops that its leaving node still has in flight.
+    fn give_up(&mut self, out: &mut Traffic) {
+        let lingers =
+            |_: &Ticket, loss: &mut Loss| self.phase == Phase::Leaving && *loss == Loss::Pop;
+        let pops = BTreeSet::from_iter(self.requests.extract_if(.., lingers).map(|(pop, _)| pop));
+        if pops.is_empty() {
+            return self.emit(Tunnel::Closed, out);
+        }
+
+        // A blocking command is the only request of its connection.
+        let kept = BTreeSet::from_iter(pops.iter().map(|pop| pop.connection));
+        for &connection_id in self.connections.keys().filter(|id| !kept.contains(id)) {
+            self.emit(Tunnel::End(connection_id), out);
+        }
+        out.given_up.push((self.tunnel, pops));
     }
 
     /// The time at which [`Self::run_timers`] has more to do.

@@ -60,7 +60,7 @@
 //! | file | content |
 //! |---|---|
 //! | `errors` | the replies with which this layer refuses a request, and the meaning of the errors that a shard returns |
-//! | `pulse`, `indeterminate`, `dedup_tables`, `link` | a tunnel's sending end: heartbeats, unknown outcomes, deduplication, requests |
+//! | `pulse`, `indeterminate`, `dedup_tables`, `link`, `lingering` | a tunnel's sending end: heartbeats, unknown outcomes, deduplication, requests, last pops |
 //! | `health` | what the probes have found |
 //! | `script_sources` | whether a script might publish a pub/sub message |
 //! | `net` | sending a request to any shard, and waking the connections that wait |
@@ -95,6 +95,7 @@ mod health;
 mod indeterminate;
 pub(crate) mod invariants;
 mod ledger;
+mod lingering;
 mod link;
 mod messages;
 mod net;

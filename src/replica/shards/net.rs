@@ -13,6 +13,7 @@ use super::client_answers::ClientAnswers;
 use super::client_lists::ClientLists;
 use super::errors::{is_undecided, unknown};
 use super::health::Probes;
+use super::lingering::LingeringTunnels;
 use super::link::{Link, Traffic};
 use super::pulse::Pulse;
 use super::script_sources::may_publish;
@@ -79,6 +80,7 @@ pub struct Net {
     pub timeout: Duration,
     pub own: OwnShard,
     links: BTreeMap<ShardId, Link>,
+    lingering: LingeringTunnels,
     pub probes: BTreeMap<ShardId, Probes>,
     /// The other shards' views of this shard that aren't examined yet, by the shard that sent each.
     pub shard_views: BTreeMap<ShardId, WitnessView>,
@@ -320,6 +322,7 @@ impl Net {
         for link in self.links.values_mut() {
             link.end(connection_id, &mut self.traffic);
         }
+        self.lingering.end(connection_id, &mut self.traffic);
 
         let ticket = |number| Ticket { connection: connection_id, number };
         self.mail.extract_if(ticket(0)..=ticket(u64::MAX), |_, _| true).for_each(drop);
@@ -341,7 +344,9 @@ impl Net {
     /// Handles an event of a tunnel that this node has opened.
     pub fn on_tunnel(&mut self, tunnel: u64, event: Tunnel) {
         let mut links = self.links.iter_mut();
-        let Some((&shard, link)) = links.find(|(_, link)| link.has_tunnel(tunnel)) else { return };
+        let Some((&shard, link)) = links.find(|(_, link)| link.has_tunnel(tunnel)) else {
+            return self.lingering.on_tunnel(self.now, tunnel, event, &mut self.traffic);
+        };
         link.note_life(self.now, &event);
 
         match event {
@@ -375,6 +380,7 @@ impl Net {
         for link in self.links.values_mut() {
             has_changed |= link.run_timers(self.now, self.timeout, &mut self.traffic);
         }
+        self.lingering.run_timers(self.now, self.timeout, &mut self.traffic);
         if has_changed {
             self.notify();
         }
@@ -391,7 +397,8 @@ impl Net {
     /// The time at which [`Self::run_timers`] has more to do.
     pub fn wake_at(&self) -> Option<Time> {
         let timer = self.timers.first().map(|&(at, _)| at);
-        self.links.values().filter_map(Link::wake_at).chain(timer).min()
+        let of_links = self.links.values().filter_map(Link::wake_at);
+        of_links.chain(self.lingering.wake_at()).chain(timer).min()
     }
 }
 

@@ -240,8 +240,9 @@ mod tests {
 
     use super::*;
     use crate::acl::{AuthContext, Calls};
+    use crate::protocol::resp::find_declaration;
     use crate::request::shards::{Node, Shard, ShardState};
-    use crate::request::{Command, Key, Request};
+    use crate::request::{Call, Command, ErrorKind, Key, Request};
 
     /// Returns a receiving node with one sending node, and the ticket of that node's only request.
     fn with_sender() -> (ReceivingNode, Net, Ticket) {
@@ -305,54 +306,106 @@ mod tests {
         assert!(net.traffic.events[3] == (1, Tunnel::End(7)));
     }
 
-    /// Sends a request through a tunnel whose receiving node then stops serving, and never replies.
-    /// Returns whether the sending node still waits after three timeouts.
-    fn still_waits(command: Command, has_leader: bool) -> bool {
-        const SHARD: u128 = 1;
-        let mut sender = Net::default();
-        let mut of_receiver = Net::default();
-        let mut shard_state = ShardState::default();
-        shard_state.map.shards.push(Shard {
-            id: SHARD,
-            nodes: vec![Node::default()],
-            ..Shard::default()
-        });
-        sender.own.shard_state = shard_state.into();
+    const SHARD: u128 = 1;
 
-        sender.timeout = Duration::from_secs(3);
-        of_receiver.timeout = sender.timeout;
-        of_receiver.own.has_leader = has_leader;
-        let mut receiver = ReceivingNode { serves: true, ..ReceivingNode::default() };
-        let request = Request::run(command);
+    /// Both ends of a tunnel.
+    struct Ends {
+        sender: Net,
+        receiver: ReceivingNode,
+        of_receiver: Net,
+    }
 
-        for millis in (0..9000).step_by(100) {
-            sender.now = Time::from_millis(millis);
-            of_receiver.now = sender.now;
-            if receiver.serves && sender.can_send(SHARD, &request) {
-                // A node's own write needs no deduplication table.
-                let auth = AuthContext { calls: Calls::Exempt, ..AuthContext::default() };
-                sender.send(1, SHARD, request.clone(), auth);
-                receiver.serves = false;
-            }
+    impl Ends {
+        /// Sends a request, after which the receiving node stops serving. It doesn't reply.
+        fn with_request(command: Command, has_leader: bool) -> Self {
+            let mut shard_state = ShardState::default();
+            let nodes = vec![Node::default()];
+            shard_state.map.shards.push(Shard { id: SHARD, nodes, ..Shard::default() });
+            let receiver = ReceivingNode { serves: true, ..ReceivingNode::default() };
+            let mut ends = Self { sender: Net::default(), receiver, of_receiver: Net::default() };
+            ends.sender.own.shard_state = shard_state.into();
+            ends.sender.timeout = Duration::from_secs(3);
+            ends.of_receiver.timeout = ends.sender.timeout;
+            ends.of_receiver.own.has_leader = has_leader;
 
-            for (tunnel, event) in std::mem::take(&mut sender.traffic.events) {
-                receiver.on_tunnel(&mut of_receiver, tunnel, event);
+            let request = Request::run(command);
+            while !ends.sender.can_send(SHARD, &Request::Ping) {
+                ends.run_ms(100);
             }
-            receiver.check_tunnels(&mut of_receiver);
-            for (tunnel, event) in std::mem::take(&mut of_receiver.traffic.events) {
-                sender.on_tunnel(tunnel, event);
-            }
-            sender.run_timers();
+            // A node's own write needs no deduplication table.
+            let calls = request
+                .blocking_call()
+                .map_or(Calls::Exempt, |_| Calls::One(find_declaration(b"brpop").unwrap()));
+            ends.sender.link_mut(SHARD).unwrap().receiver_reads = Format::NEWEST;
+            ends.sender.send(1, SHARD, request, AuthContext { calls, ..AuthContext::default() });
+            ends.receiver.serves = false;
+            ends
         }
 
-        assert!(!receiver.serves, "the request was never sent");
-        sender.traffic.replies.is_empty()
+        fn run_ms(&mut self, millis: u64) {
+            let Self { sender, receiver, of_receiver } = self;
+            for _ in 0..millis / 100 {
+                sender.now = sender.now + Duration::from_millis(100);
+                of_receiver.now = sender.now;
+                for (tunnel, event) in std::mem::take(&mut sender.traffic.events) {
+                    receiver.on_tunnel(of_receiver, tunnel, event);
+                }
+                receiver.check_tunnels(of_receiver);
+                for (tunnel, event) in std::mem::take(&mut of_receiver.traffic.events) {
+                    sender.on_tunnel(tunnel, event);
+                }
+                sender.run_timers();
+            }
+        }
     }
 
     #[test]
     fn a_tunnel_that_leaves_waits_only_for_writes_at_a_receiving_node_with_a_leader() {
+        let still_waits = |command, has_leader| {
+            let mut ends = Ends::with_request(command, has_leader);
+            ends.run_ms(9000);
+            ends.sender.traffic.replies.is_empty()
+        };
         assert!(still_waits(Command::Delete(Key::new("k")), true));
         assert!(!still_waits(Command::Delete(Key::new("k")), false));
         assert!(!still_waits(Command::Get(Key::new("k")), true));
+    }
+
+    fn with_lingering_pop() -> Ends {
+        let pop = Command::Call(Call::parse(0, &["BRPOP", "jobs", "0"]).unwrap());
+        let mut ends = Ends::with_request(pop, false);
+        ends.run_ms(9000);
+        assert_eq!(ends.sender.traffic.replies, []);
+        assert!(ends.sender.link(SHARD).unwrap().may_dial(), "other requests need a new tunnel");
+        ends
+    }
+
+    #[test]
+    fn a_pop_gets_its_element_although_the_receiving_node_has_long_had_no_leader() {
+        let mut ends = with_lingering_pop();
+        let Some(&Input::Request { ticket, .. }) = ends.of_receiver.local.first() else {
+            panic!("the pop was never sent")
+        };
+        ends.receiver.reply(&mut ends.of_receiver, ticket, Reply::Done);
+
+        ends.run_ms(1000);
+        assert!(matches!(ends.sender.traffic.replies[..], [(_, Reply::Done)]));
+        assert!(ends.receiver.is_empty() && ends.sender.wake_at().is_none());
+    }
+
+    #[test]
+    fn a_lingering_tunnel_ends_with_its_client_or_with_the_silence_of_the_receiving_node() {
+        let mut ends = with_lingering_pop();
+        ends.sender.end(1);
+        ends.run_ms(1000);
+        assert!(ends.receiver.is_empty() && ends.sender.traffic.replies.is_empty());
+
+        let mut ends = with_lingering_pop();
+        ends.receiver = ReceivingNode::default();
+        ends.run_ms(2000);
+        assert!(matches!(
+            ends.sender.traffic.replies[..],
+            [(_, Reply::Error(ErrorKind::Unknown, _))]
+        ));
     }
 }

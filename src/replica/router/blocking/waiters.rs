@@ -313,10 +313,10 @@ impl Waiters {
         }
     }
 
-    /// Ends the command of a connection because its front end asks for that.
+    /// Ends the command of a connection because the front end asks for that.
     pub fn unblock(&mut self, connection: u64, how: Unblock) {
         // A node without a leader sends the clients of other shards away, although they still wait.
-        // Their connections end with their tunnel.
+        // Their own nodes end their connections.
         if let Some(waiter) = self.by_connection.get_mut(&connection)
             && RequestSource::of(connection) == RequestSource::Client
         {
