@@ -265,7 +265,7 @@ fn bounds_after_unknown(operations: &[Operation], writes: &Writes) -> Vec<Option
         if operation.outcome != Outcome::Unknown || may_be_in_other_shard {
             continue;
         }
-        let mut matches = writes.matches[number].iter();
+        let mut matches = writes.matches[number].iter().filter(|entry| !entry.is_empty_attempt);
         let own = matches.find(|entry| entry.has_effect && authors[&entry.position] == 1);
         let Some(entry) = own else { continue };
 

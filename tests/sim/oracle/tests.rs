@@ -140,6 +140,23 @@ fn a_write_is_not_committed_after_a_read_that_follows_its_unknown() {
     assert_eq!([false, true].map(is_accepted), [true, false]);
 }
 
+/// Such an attempt changes its stream, because it creates its consumer.
+#[test]
+fn the_empty_attempt_of_a_later_waiter_is_not_taken_for_an_unknown_write() {
+    const READ: &str = "XREADGROUP GROUP g b BLOCK 0 STREAMS a >";
+    let mut story = Story::new();
+    story.commit("XGROUP CREATE a g 0 MKSTREAM");
+    let unknown = story.send(1, READ);
+    story.reply(unknown, Outcome::Unknown);
+    let read = story.send(2, "XLEN a");
+    story.reply(read, integers(&[0]));
+
+    let waiter = story.send(3, READ);
+    story.commit(READ);
+    story.reply(waiter, Outcome::Refused);
+    assert!(story.is_accepted());
+}
+
 #[test]
 fn an_exec_does_not_pass_after_one_entry_has_created_and_deleted_its_key() {
     let is_accepted = |other_write| {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use raftcache::fsm::{Action, Fsm, Proposal};
 use raftcache::request::bytes::decode_reply;
-use raftcache::request::{Answer, Command, Key, Reply};
+use raftcache::request::{Answer, Command, Key, Reply, Value};
 use raftcache::util::encoding::Reader;
 
 use super::dry_run::{Content, DryRun, content_of, version_of};
@@ -25,6 +25,9 @@ pub struct Match {
     pub position: Position,
     /// Whether the entry has changed a key of the request.
     pub has_effect: bool,
+    /// Whether it is the attempt of a blocking command that has found nothing. Any waiter may have
+    /// made it, whatever its later reply.
+    pub is_empty_attempt: bool,
 }
 
 /// The result of a replay. Its lists have an element for each operation.
@@ -93,7 +96,10 @@ pub fn find(mut replay: Replay, operations: &[Operation]) -> Writes {
         for Part { operation, first_command } in parts {
             let position = Position { steps: replay.steps, command: first_command };
             let has_effect = applied.changes_any(&operations[operation].keys());
-            writes.matches[operation].push(Match { position, has_effect });
+            let is_empty_attempt = operations[operation].is_blocking()
+                && matches!(&applied.reply, Some(Reply::Answers(answers))
+                    if answers.get(first_command).is_some_and(|answer| shown(answer) == Value::Null));
+            writes.matches[operation].push(Match { position, has_effect, is_empty_attempt });
         }
         record_changes(&replay, &applied, &mut versions, &mut writes.changes);
     }
