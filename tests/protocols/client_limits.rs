@@ -232,10 +232,10 @@ fn one_poll_finds_all_ready_sockets() {
         let (server, mut clients) = (Server::start(ClientLimits::default()), Vec::new());
         for _ in 0..300 {
             clients.push(server.connect().await);
-            server.frontend.borrow_mut().poll(&mut Follower).unwrap();
+            lend(&server.router, |node| server.frontend.borrow_mut().poll(node)).unwrap();
         }
         while server.connection_count() < clients.len() {
-            server.frontend.borrow_mut().poll(&mut Follower).unwrap();
+            lend(&server.router, |node| server.frontend.borrow_mut().poll(node)).unwrap();
         }
         for client in &mut clients {
             client.write_all(PING).await.unwrap();

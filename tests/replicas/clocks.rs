@@ -215,6 +215,25 @@ fn absolute_deadlines_are_refused_while_a_majority_finds_the_time_wrong() {
     }
 }
 
+#[test]
+fn absolute_expiry_times_are_still_refused_right_after_a_long_election() {
+    let (mut cluster, at_ms) = three();
+    (1..=3).for_each(|node| cluster.input(id(node), Input::ClockSynchronised(false)));
+    set_clocks(&mut cluster, [-DAY_MS; 3]);
+    cluster.run_ms(2000);
+
+    let links = [(1, 2), (1, 3), (2, 3)].map(|(from, to)| (id(from), id(to)));
+    cluster.cut_links.extend(links);
+    cluster.run_ms(6000);
+    assert!(cluster.leader().is_none());
+    cluster.cut_links.clear();
+    cluster.run_until("a leader", |cluster| cluster.leader().is_some());
+
+    let leader = cluster.leader().unwrap();
+    let reply = cluster.call(leader, 1, set_for("at", "v", Expiry::AtMs(at_ms)));
+    assert!(error(&reply).1.contains("the cluster's time"));
+}
+
 /// How far the cluster's time is ahead of the true time.
 fn time_error_ms(cluster: &mut Cluster) -> i64 {
     let leader = cluster.leader().unwrap();

@@ -90,7 +90,7 @@ fn long_calls_start_a_snapshot_every_few_seconds_so_a_start_is_short() {
 }
 
 #[test]
-fn calls_on_the_ordering_thread_start_snapshots_but_as_many_plain_writes_do_not() {
+fn calls_in_the_event_loop_start_snapshots_but_as_many_plain_writes_do_not() {
     let mut cluster = with_set(1, |it| {
         it.applied_bytes_per_turn = 1 << 20;
         it.snapshot_replay_time = Duration::from_millis(10);

@@ -35,6 +35,10 @@ struct InfoFacts<'a> {
     node: &'a dyn NodeContext,
     view: NodeView<'a>,
     counts: Counts,
+    /// The number of requests before this INFO.
+    requests: u64,
+    /// The figures about each command before it, if a section needs them.
+    commands: &'a [CommandStatistics],
     port: Port,
     status: &'a Status,
     /// The answers to [`count_keys`].
@@ -90,13 +94,27 @@ fn info(call: &mut Invocation<'_>) -> PlanResult {
     let port = call.state.port;
     let sections: Vec<Section> = offered_sections(call).iter().copied().filter(is_wanted).collect();
 
+    // As in Redis, INFO doesn't count itself.
+    let requests = call.node.view().records.counts.requests;
+    let lists_commands = sections.iter().any(|(title, _)| ABOUT_COMMANDS.contains(title));
+    let commands = if lists_commands { call.node.command_statistics() } else { Vec::new() };
+
     let write = move |status: &Status,
                       key_counts: &[Answer],
                       node: &dyn NodeContext,
                       out: &mut ReplyWriter<'_>| {
         let view = node.view();
         let counts = node.counts();
-        let facts = InfoFacts { node, view, counts, port, status, key_counts };
+        let facts = InfoFacts {
+            node,
+            view,
+            counts,
+            requests,
+            commands: &commands,
+            port,
+            status,
+            key_counts,
+        };
 
         let mut text = String::new();
         for (title, append_fields) in &sections {
@@ -277,14 +295,14 @@ fn persistence(InfoFacts { node, view, status, .. }: &InfoFacts<'_>, text: &mut 
     put_zeros(text, "aof_rewrite_in_progress aof_rewrite_scheduled");
 }
 
-fn stats(InfoFacts { node, view, counts, .. }: &InfoFacts<'_>, text: &mut String) {
+fn stats(InfoFacts { node, view, counts, requests, .. }: &InfoFacts<'_>, text: &mut String) {
     let Records { counts: clients, counts_at_reset, denials, .. } = view.records;
     let since_reset =
         |count: fn(&Counts) -> u64| count(counts).saturating_sub(count(counts_at_reset));
     let errors = node.error_counts();
     let fields: &[(_, &dyn Display)] = &[
         ("total_connections_received", &clients.connections),
-        ("total_commands_processed", &clients.requests),
+        ("total_commands_processed", requests),
         ("instantaneous_ops_per_sec", &clients.requests_per_s),
         ("total_net_input_bytes", &clients.received_bytes),
         ("total_net_output_bytes", &clients.sent_bytes),
@@ -382,7 +400,7 @@ fn cpu(InfoFacts { node, .. }: &InfoFacts<'_>, text: &mut String) {
 }
 
 fn command_stats(facts: &InfoFacts<'_>, text: &mut String) {
-    for command in &facts.node.command_statistics() {
+    for command in facts.commands {
         let CommandStatistics { name, calls, time, rejected_calls, failed_calls, .. } = command;
         let micros = time.as_micros();
         let per_call = if *calls == 0 { 0.0 } else { time.as_secs_f64() * 1e6 / *calls as f64 };
@@ -401,7 +419,7 @@ fn error_stats(facts: &InfoFacts<'_>, text: &mut String) {
 }
 
 fn latency_stats(facts: &InfoFacts<'_>, text: &mut String) {
-    for command in facts.node.command_statistics() {
+    for command in facts.commands {
         let Some(times) = command.percentiles else { continue };
         let fields = PERCENTILES.iter().zip(times);
         let fields =

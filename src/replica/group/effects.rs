@@ -81,7 +81,7 @@ pub enum Input {
     Unblock(u64, crate::types::Unblock),
     /// A transaction has executed this command, which the other nodes have to execute too.
     ClientCommand(Box<ClientCommand>),
-    /// A front end answers one of the [`Effects::client_commands`], which this node has asked for.
+    /// The front end answers one of the [`Effects::client_commands`], which this node has asked for.
     ClientAnswer(NodeId, Box<ClientAnswer>),
     /// The connection with this number has news for CLIENT TRACKING.
     Track(u64, Note),
@@ -112,7 +112,7 @@ pub enum Input {
     BytesArrived(NodeId),
     /// The front end has measured the budget for buffers.
     Buffers(ClientBuffers),
-    /// A front end holds the memory of the [`Claim`] for this request, until that claim ends.
+    /// The front end holds the memory of the [`Claim`] for this request, until that claim ends.
     Granted(Ticket),
     /// The machine, or the container, has this many bytes of memory free.
     FreeMemory(u64),
@@ -246,7 +246,7 @@ pub struct DiskUsage {
     pub newest_snapshot: Option<EntryId>,
 }
 
-/// A command about clients that each front end has to execute.
+/// A command about clients that the front end has to execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AskedCommand {
     /// The member that waits for the answers, which may be this node.
@@ -309,7 +309,7 @@ pub struct Effects {
     pub claims: Vec<Claim>,
     /// The named connections that other members have reported.
     pub client_lists: Vec<(NodeId, Arc<ClientList>)>,
-    /// The commands about clients. Each front end answers each with an [`Input::ClientAnswer`].
+    /// The commands about clients. The front end answers each with an [`Input::ClientAnswer`].
     pub client_commands: Vec<AskedCommand>,
     /// Replies to clients.
     pub replies: Vec<(Ticket, Reply)>,

@@ -12,7 +12,7 @@ use super::effects::{CanWait, Effects, GroupInput, GroupOutput, RunEvent};
 use super::integrity::clone_check::ProcessInstances;
 use super::integrity::rollback_check::RollbackCheck;
 use super::integrity::state_check::StateChecks;
-use super::member_reports::{MemberReports, Topic};
+use super::member_reports::MemberReports;
 use super::members::lag::{self, Lag};
 use super::members::replacement::Replacements;
 use super::members::stopping::Stopping;
@@ -27,7 +27,7 @@ use super::snapshots::jobs::SnapshotInfo;
 use super::snapshots::transfer::Snapshots;
 use super::speculation::running::Speculation;
 use super::time::log_clock::Now;
-use super::time::offset::{self, WallClocks};
+use super::time::offset::WallClocks;
 use super::time::ticks;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Message, NodeId, Raft, Ready, Role, Term, Time};
@@ -241,7 +241,7 @@ impl Group {
                 self.state_checks.on_message(core, now, from, message);
                 self.abandon_untrusted_snapshot();
             }
-            GroupMessage::Member(report) => on_member_report(core, now.time, from, report),
+            GroupMessage::Member(report) => core.reports.insert(&core.raft, now.time, from, report),
             GroupMessage::Report(report) => {
                 removal::tell_if_removed(core, from);
                 self.instances.on_report(core, from, &report);
@@ -303,7 +303,8 @@ impl Group {
 
     /// The first step of a turn: removes the members' reports that have ended.
     pub(crate) fn expire_reports(&mut self, now: Time) {
-        self.core.reports.expire(&self.core.raft, now);
+        let is_current = self.core.is_current();
+        self.core.reports.expire(&self.core.raft, now, is_current);
     }
 
     /// The reports of the members.
@@ -599,24 +600,5 @@ impl Group {
     pub(crate) fn serves_as_leader(&self, term: Term) -> bool {
         let leads = self.core.leads && self.core.raft.term() == term && !self.refuses_writes();
         leads && self.core.fault.is_none()
-    }
-}
-
-/// Stores the report of a member. If it is news, the check that depends on it runs at once.
-fn on_member_report(core: &mut Core, now: Time, from: NodeId, report: MemberReport) {
-    let facts = |core: &Core| {
-        core.reports.of(from).map_or((None, None), |record| (record.memory, record.clock))
-    };
-    let (old_memory, old_clock) = facts(core);
-    core.reports.insert(&core.raft, now, from, report);
-    let (memory, clock) = facts(core);
-
-    if memory != old_memory {
-        core.reports.hasten(Topic::Memory);
-    }
-    if core.raft.membership().is_voter(from)
-        && clock.is_some_and(|clock| offset::is_news(old_clock.map(|old| old.value), clock.value))
-    {
-        core.reports.hasten(Topic::WallClock);
     }
 }

@@ -10,12 +10,12 @@
 //! | applied index, for the lag | | | with its link | the index stays true however old it is, but the next process begins at its snapshot |
 //! | problems | all | 500 ms | after 3 s | a member without problems sends nothing |
 //! | Sentinel | all | 500 ms | never | clients are told the port of a sentinel that is down too |
-//! | wall clock | voters | 1 s | after 3 s | the clock may have been set since |
+//! | wall clock | voters | 1 s | after 3 s, unless this node has no current leader | the clock may have been set since, but no member reports during an election |
 //! | memory | leader | 1 s | with its link, or the leadership | the member may come back with other flags |
 //! | password tag | all | 250 ms | after 1 s, or with its link | a member that has crashed may get another file |
 //!
-//! A record ends with its membership. The [rollback check](super::integrity::rollback_check) has
-//! reports of its own, which are stored on disk.
+//! A link also ends when a new process of the member connects. A record ends with its membership.
+//! The [rollback check](super::integrity::rollback_check) has reports of its own, which are stored on disk.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -37,6 +37,9 @@ const TAG_LIFETIME: Duration = Duration::from_secs(1);
 
 /// A follower's estimate of log time is precise if it has received a heartbeat of at most this age.
 const MAX_HEARTBEAT_AGE: Duration = Duration::from_secs(1);
+
+/// A clock was set if its reading differs by more from the last one.
+pub const CLOCK_STEP_MS: u64 = 1000;
 
 /// A kind of [`MemberReport`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -106,6 +109,16 @@ pub struct ReportedClock {
     pub is_precise: bool,
 }
 
+impl ReportedClock {
+    /// Whether the clock was set, or its reading has become precise. A lock may be granted twice until
+    /// the offset is corrected, so such news is checked at once.
+    fn is_news(self, earlier: Option<Self>) -> bool {
+        let Some(earlier) = earlier else { return self.is_precise };
+        let was_set = earlier.reading.offset_ms.abs_diff(self.reading.offset_ms) > CLOCK_STEP_MS;
+        was_set || (self.is_precise && !earlier.is_precise)
+    }
+}
+
 /// How far a member's process is ahead of this node.
 #[derive(Debug, Default)]
 pub struct Lead {
@@ -166,7 +179,7 @@ impl MemberReports {
         self.records.values_mut().filter_map(|record| record.lead.as_mut())
     }
 
-    /// Stores a report, unless its sender is no member.
+    /// Stores a report, unless its sender is no member. News makes the check due that depends on it.
     pub fn insert(&mut self, raft: &Raft, now: Time, from: NodeId, report: MemberReport) {
         if !raft.membership().contains(from) {
             return;
@@ -188,10 +201,18 @@ impl MemberReports {
             MemberReport::Sentinel(report) => record.sentinel_port = Some(report.port),
             MemberReport::WallClock(reading) => {
                 let is_precise = has_recent_heartbeat(raft, now, from);
-                record.clock =
-                    Some(Dated { value: ReportedClock { reading, is_precise }, at: now });
+                let value = ReportedClock { reading, is_precise };
+                let earlier = record.clock.replace(Dated { value, at: now });
+                if raft.membership().is_voter(from) && value.is_news(earlier.map(|old| old.value)) {
+                    self.hasten(Topic::WallClock);
+                }
             }
-            MemberReport::Memory(report) if leads(raft) => record.memory = Some(report),
+            MemberReport::Memory(report) if leads(raft) => {
+                let earlier = record.memory.replace(report);
+                if earlier != Some(report) {
+                    self.hasten(Topic::Memory);
+                }
+            }
             MemberReport::Memory(_) => {}
             MemberReport::PasswordTag(value) => {
                 record.password_tag = Some(Dated { value, at: now })
@@ -200,12 +221,13 @@ impl MemberReports {
     }
 
     /// Removes the reports that have ended with time, with a membership or with this node's leadership.
+    /// `is_current` says whether this node has applied an entry of the present term.
     #[inline]
-    pub fn expire(&mut self, raft: &Raft, now: Time) {
+    pub fn expire(&mut self, raft: &Raft, now: Time, is_current: bool) {
         self.records.retain(|&member, record| {
             record.contact.take_if(|contact| now >= contact.at + OUT_OF_TOUCH_AFTER);
             record.problems.take_if(|problems| now >= problems.at + LIFETIME);
-            record.clock.take_if(|clock| now >= clock.at + LIFETIME);
+            record.clock.take_if(|clock| is_current && now >= clock.at + LIFETIME);
             record.password_tag.take_if(|tag| now >= tag.at + TAG_LIFETIME);
             record.memory.take_if(|_| !leads(raft));
             raft.membership().contains(member)

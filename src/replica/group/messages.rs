@@ -142,7 +142,7 @@ pub enum MemberReport {
     WallClock(WallReading),
     /// What it tells its leader about memory.
     Memory(MemoryReport),
-    /// Identifies the password that it was started with, while the cluster has none.
+    /// Identifies the password that it was started with, while it waits for the cluster to take that.
     PasswordTag(u64),
 }
 

@@ -35,7 +35,7 @@
 //! # The way of a request
 //!
 //! 1. The poll reports the client's socket, and the event loop lets the front end run a round.
-//! 2. `server/frontend/net/connection.rs` reads from the socket. In
+//! 2. `server/frontend/net/connection/transfers.rs` reads from the socket. In
 //!    `server/frontend/pipeline/pipeline.rs`, the codec of the client's protocol decodes a
 //!    [`Request`](crate::request::Request).
 //! 3. If no earlier request of the client is pending, a read waits in its pipeline until this node
@@ -252,8 +252,7 @@ impl EventLoop {
     }
 
     fn needs_turn(&self) -> bool {
-        let has_inputs = self.inbox.needs_turn() || self.reports.needs_turn();
-        has_inputs || self.frontend.sockets.was_woken || self.frontend.needs_turn()
+        self.inbox.needs_turn() || self.reports.needs_turn() || self.frontend.needs_turn()
     }
 
     /// Lets the other nodes receive the last messages, and closes the connections to them.
@@ -416,7 +415,6 @@ impl EventLoop {
         self.outputs.extend(effects.claims.drain(..).map(Output::Claim));
         self.outputs.extend(self.router.served_at_once().map(Output::ServedAtOnce));
         self.outputs.push(Output::Replies(std::mem::take(&mut effects.replies)));
-        self.frontend.sockets.was_woken = false;
         self.frontend.deliver(self.outputs.drain(..), lend(&mut self.router));
     }
 }

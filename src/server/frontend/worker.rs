@@ -24,7 +24,6 @@ pub enum Priority {
     New,
 }
 
-#[derive(Clone)]
 struct Queues {
     /// The waiting jobs, by their priority.
     jobs: Arc<Mutex<[VecDeque<Queued>; 2]>>,
@@ -43,9 +42,9 @@ impl Queues {
     }
 }
 
-/// The queue of a thread, which ends with the last clone. The default has no thread: it runs each
+/// The queue of a thread, which ends when this is dropped. The default has no thread: it runs each
 /// job at once and wakes no connection.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Worker(Option<Queues>);
 
 /// The future result of some work. Dropping it cancels work that hasn't begun.

@@ -46,7 +46,7 @@ mutants_of_replication_and! {
     AdministratorsRemoveEachOther,
     /// A client without a login may run every command of an open sentinel port.
     GuestRunsAnyCommand,
-    /// A front end answers a CLIENT PAUSE while writes of its clients are in flight.
+    /// The front end answers a CLIENT PAUSE while writes of its clients are in flight.
     PauseSkipsEarlierWrites,
     /// A newcomer serves keys before it knows the cluster's users.
     KeysBeforeUsers,

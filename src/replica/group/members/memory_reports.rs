@@ -39,10 +39,10 @@ pub fn report_or_propose_settings(
             let Some(entry) = core.propose(now, Action::UpdateMemory(settings)) else { return };
             memory.proposed = entry;
         }
+        core.reports.postpone(Topic::Memory, now.time);
     } else {
         core.report(now.time, MemberReport::Memory(memory.own));
     }
 
     memory.last_term = core.raft.term();
-    core.reports.postpone(Topic::Memory, now.time);
 }

@@ -54,7 +54,7 @@ impl Default for ClientBuffers {
     }
 }
 
-/// The router's request to a front end, for memory that the budget doesn't have at once.
+/// The router's request to the front end, for memory that the budget doesn't have at once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Claim {
     /// The request whose reply needs the memory.

@@ -2,7 +2,7 @@
 //!
 //! Applications store something and then announce it, and rely on Redis to execute only a beginning
 //! of their pipeline. So after BUSY, CLUSTERDOWN or UNKNOWN, a *fence* refuses the later writes of that
-//! connection. Only its front end can tell where the pipeline ends, so the fence covers every new
+//! connection. Only the front end can tell where the pipeline ends, so the fence covers every new
 //! request until the front end *lifts* it.
 //!
 //! The connections of other nodes have no front end here, so their fence is lifted at the end of the

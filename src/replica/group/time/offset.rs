@@ -30,7 +30,7 @@ use super::log_clock::{AGREEMENT_MS, Now, WallReading};
 use crate::fsm::{Action, Fsm};
 use crate::raft::{EntryId, Raft, Time};
 use crate::replica::group::core::Core;
-use crate::replica::group::member_reports::{ReportedClock, Topic};
+use crate::replica::group::member_reports::{CLOCK_STEP_MS, ReportedClock, Topic};
 use crate::replica::group::messages::MemberReport;
 use crate::request::{Batch, Command, SessionStamp};
 
@@ -42,9 +42,6 @@ const TOLERATED_MS: u64 = 2000;
 
 /// Clocks agree *closely* if they differ by no more than this.
 const CLOSE_AGREEMENT_MS: u64 = 500;
-
-/// A reading that differs by more from the last one is sent at once, because the clock was set.
-const STEP_MS: u64 = 1000;
 
 /// Untrusted clocks become trusted once a majority of all clocks has agreed for this long.
 const PROBATION: Duration = Duration::from_secs(600);
@@ -72,7 +69,7 @@ impl WallClocks {
             return;
         }
         let Some(own) = self.own_reading(core, now) else { return };
-        let was_set = own.offset_ms.abs_diff(self.last_offset_ms) > STEP_MS;
+        let was_set = own.offset_ms.abs_diff(self.last_offset_ms) > CLOCK_STEP_MS;
         if !was_set && !core.reports.is_due(Topic::WallClock, now.time) {
             return;
         }
@@ -171,14 +168,6 @@ impl WallClocks {
         let trusted = readings().filter(|reading| has_proved || !reading.is_doubted);
         trusted.map(|reading| reading.offset_ms).collect()
     }
-}
-
-/// Whether a member's clock was set, or its reading has become precise. A lock may be granted twice
-/// until the offset is corrected, so such news is checked at once.
-pub fn is_news(old: Option<ReportedClock>, new: ReportedClock) -> bool {
-    let was_set =
-        old.is_some_and(|old| old.reading.offset_ms.abs_diff(new.reading.offset_ms) > STEP_MS);
-    was_set || (new.is_precise && !old.is_some_and(|old| old.is_precise))
 }
 
 fn clocks_of_other_voters(core: &Core) -> impl Iterator<Item = ReportedClock> {

@@ -1,6 +1,6 @@
 //! Finds the connections that get a message, and encodes it once for all of them.
 //!
-//! Consecutive messages for the same topic become one push, so a front end visits each subscriber
+//! Consecutive messages for the same topic become one push, so the front end visits each subscriber
 //! once for all of them. A large message is in memory only once, however many patterns match it.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -69,7 +69,7 @@ impl Router {
     }
 
     /// Refuses a request that was just paused, if it has come through a tunnel and this node holds too
-    /// many. A front end stops decoding by its budget, but nothing stops a tunnel.
+    /// many. The front end stops decoding by its budget, but nothing stops a tunnel.
     fn limit_paused(&mut self, ticket: Ticket) {
         if ticket.source() == RequestSource::Client || !self.holds_too_much_of_others(ticket) {
             return;

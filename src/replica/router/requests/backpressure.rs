@@ -218,7 +218,7 @@ impl Window {
         self.charged
     }
 
-    /// Charges a request, or says why it can't begin. If it `is_granted`, its front end holds the
+    /// Charges a request, or says why it can't begin. If it `is_granted`, the front end holds the
     /// memory for its reply.
     #[inline]
     pub fn charge(

@@ -388,7 +388,7 @@ impl Connections {
     }
 }
 
-/// Whether a connection's requests come straight from a front end, and not from another node or from
+/// Whether a connection's requests come straight from the front end, and not from another node or from
 /// the sharding layer, which has fences of its own.
 fn has_front_end(id: u64, connection: &RouterConnection) -> bool {
     let last = Ticket { connection: id, number: connection.last_number };

@@ -5,9 +5,9 @@
 //! | it lacks | it proceeds | its timeout begins anew |
 //! |---|---|---|
 //! | room in this node's share | when the share's waitlist says so | when the share's exempt request succeeds |
-//! | memory for its reply | when its front end grants the [`Claim`] | for as long as this node has a leader |
+//! | memory for its reply | when the front end grants the [`Claim`] | for as long as this node has a leader |
 //!
-//! Only a front end knows what a client has read, so the waitlist for replies is there. It always moves,
+//! Only the front end knows what a client has read, so the waitlist for replies is there. It always moves,
 //! because the front end closes the clients that hold memory and have stalled.
 //!
 //! A client that has hung up keeps its first timeout. Otherwise its write could overwrite a newer value
@@ -25,7 +25,7 @@ pub enum Restart {
     Never,
 }
 
-/// A claim that a front end was told, and that hasn't ended.
+/// A claim that the front end was told, and that hasn't ended.
 #[derive(Debug, Clone, Copy)]
 struct OpenClaim {
     number: u64,
@@ -52,7 +52,7 @@ impl Claims {
         self.news.push(Claim { ticket, bytes });
     }
 
-    /// Takes a front end's grant. Returns false if its claim has ended meanwhile.
+    /// Takes the front end's grant. Returns false if its claim has ended meanwhile.
     pub fn note_grant(&mut self, ticket: Ticket) -> bool {
         let claim = self.open.get_mut(&ticket.connection);
         let Some(claim) = claim.filter(|claim| claim.number == ticket.number) else { return false };

@@ -88,8 +88,8 @@ pub struct Connection {
     pub is_deferred: bool,
     /// Whether a pushed message has put the connection into the next round already.
     pub is_woken_by_push: bool,
-    /// Whether the pool has read the socket ahead of the connection's next turn in a round.
-    was_read_early: bool,
+    /// Whether the pool has read the connection's share of a round, and has left more in the socket.
+    has_read_its_share: bool,
     /// Whether the pool has to write to the socket at the end of the round.
     pub is_send_granted: bool,
     /// The time of the connection's entry in the list of timers.
@@ -148,7 +148,7 @@ impl Connection {
             has_ended: false,
             is_deferred: false,
             is_woken_by_push: false,
-            was_read_early: false,
+            has_read_its_share: false,
             is_send_granted: false,
             timer: None,
             memory: Memory::default(),
@@ -198,8 +198,12 @@ impl Connection {
 
         self.write(cx)?;
         self.decode(cx);
-        let was_read = std::mem::take(&mut self.was_read_early);
-        if !was_read && self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
+        // The pool may have read these requests. Their large replies must not wait for the budget.
+        if cx.uses_pool {
+            self.write_if_large(cx)?;
+        }
+        let may_read = !std::mem::take(&mut self.has_read_its_share);
+        if may_read && self.ready.is_readable && self.wants_input(cx) && cx.has_budget() {
             self.read(cx)?;
         }
         if self.ready.has_hung_up {
@@ -436,7 +440,12 @@ impl Connection {
         if may_have_requests {
             self.decode(cx);
         }
-        // Only small replies wait for the second half of the round.
+        self.write_if_large(cx)
+    }
+
+    /// Only small replies wait for the second half of the round.
+    #[inline]
+    fn write_if_large(&mut self, cx: &mut ConnectionContext) -> io::Result<()> {
         if self.pipeline.unsent_bytes() < BUFFER_BYTES { Ok(()) } else { self.write(cx) }
     }
 

@@ -150,8 +150,6 @@ pub struct TcpSockets {
     finished_sender: mpsc::Sender<u64>,
     /// The tokens of other nodes' sockets that polls have found ready, until they are taken.
     peer_events: Vec<(usize, Readiness)>,
-    /// Whether a poll was woken since this was last reset.
-    pub(crate) was_woken: bool,
 }
 
 impl TcpSockets {
@@ -171,7 +169,6 @@ impl TcpSockets {
             finished,
             finished_sender,
             peer_events: Vec::new(),
-            was_woken: false,
         };
 
         let report = sockets.reporter();
@@ -225,7 +222,6 @@ impl Sockets for TcpSockets {
 
             for event in &self.events {
                 if event.token() == WORKERS {
-                    self.was_woken = true;
                     for id in self.finished.try_iter() {
                         report(id, Readiness::default());
                     }

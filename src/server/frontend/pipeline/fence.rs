@@ -1,7 +1,7 @@
 //! Decides when a pipeline has ended in which a request has failed.
 //!
 //! The router [refuses the later writes](crate::replica::group::requests::fence) of such a connection,
-//! until its front end lifts that fence. No protocol marks the end of a pipeline, so the front end
+//! until the front end lifts that fence. No protocol marks the end of a pipeline, so the front end
 //! waits until it has decoded all that has arrived, and then goes by this table:
 //!
 //! | it lifts the fence | because |

@@ -1,4 +1,4 @@
-//! The connections of a front end whose [reads wait](super::waiting_reads) for a read index.
+//! The connections whose [reads wait](super::waiting_reads) for a read index.
 
 use std::collections::VecDeque;
 use std::time::Instant;

@@ -228,3 +228,14 @@ fn a_client_that_reads_nothing_gets_few_of_600_large_replies() {
         }
     }
 }
+
+#[test]
+fn info_does_not_count_itself() {
+    let node = &mut WholeNode::start(0, 1);
+    let mut client = node.connect();
+    assert_eq!(node.ask(&mut client, "CONFIG RESETSTAT"), "+OK");
+    client.send("INFO stats commandstats\r\nECHO end");
+    let info = node.read_until(&mut client, "end\r\n");
+    assert!(info.contains("total_commands_processed:1\r\n"), "{info}");
+    assert!(info.contains("cmdstat_config|resetstat") && !info.contains("cmdstat_info"), "{info}");
+}

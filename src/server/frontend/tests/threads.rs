@@ -5,6 +5,7 @@ use rand::RngExt;
 use super::fake::Server;
 use super::whole_node::{Client, WholeNode};
 use crate::replica::group::SharedPush;
+use crate::request::{Command, Key};
 use crate::server::frontend::{ClientLimits, Output};
 use crate::tiers::few_or_all;
 
@@ -140,4 +141,55 @@ fn the_threads_read_no_upload_for_which_the_budget_has_no_room() {
         server.settle();
     }
     assert!(clients.iter().all(|client| server.read_all(client).len() > 400 << 10));
+}
+
+#[test]
+fn a_deferred_connection_reads_all_that_has_arrived_before_a_later_one_is_served() {
+    let limits = ClientLimits { io_threads: 4, pool_from_sockets: 1, ..ClientLimits::default() };
+    let mut server = Server::with(ClientLimits { work_per_turn: 10, ..limits });
+    let [busy, subscriber, reader] = [(); 3].map(|()| server.connect_resp());
+    busy.write("PING\r\n".repeat(10));
+    subscriber.write("SUBSCRIBE a\r\n");
+    server.poll();
+    assert_eq!(server.take_requests().len(), 0, "the budget has ended before the subscriber");
+
+    subscriber.write("SUBSCRIBE b\r\n");
+    reader.write("GET b\r\n");
+    server.poll();
+    let senders = server.take_requests().into_iter().map(|(ticket, _)| ticket.connection);
+    assert_eq!(Vec::from_iter(senders), [2, 2, 3]);
+}
+
+#[test]
+fn the_large_replies_of_a_round_are_sent_before_the_next_ones_are_made() {
+    let mut server = four_threads(1);
+    let clients = Vec::from_iter((0..200).map(|_| server.connect_resp()));
+    server.serve_reads_at_once();
+    server.store_in_router(vec![Command::set(Key::new("k"), vec![b'v'; 100_000])]);
+
+    clients.iter().for_each(|client| client.write("GET k\r\n"));
+    server.poll();
+    let answered = clients.iter().filter(|client| !client.read_bytes().is_empty()).count();
+    assert!((20..100).contains(&answered), "{answered} clients have their replies");
+    assert!(server.frontend.common.buffers.usage().buffered_bytes < 300_000);
+}
+
+#[test]
+fn clients_whose_input_is_discarded_leave_others_their_share_of_the_budget() {
+    let limits = ClientLimits { io_threads: 4, pool_from_sockets: 1, ..ClientLimits::default() };
+    let mut server = Server::with(ClientLimits { work_per_turn: 64, ..limits });
+    let floods = [(); 8].map(|()| server.connect_resp());
+    let client = server.connect_resp();
+    for flood in &floods {
+        server.ask(flood, "QUIT");
+    }
+    floods.iter().for_each(|flood| flood.write(vec![0; 1 << 20]));
+
+    client.write("PING\r\n");
+    for _ in 0..10 {
+        server.poll();
+        server.turn();
+    }
+    assert_eq!(client.read(), "+PONG\r\n");
+    assert!(floods.iter().all(|flood| !flood.wire().requests.is_empty()));
 }

@@ -108,7 +108,7 @@ impl Connections {
         }
     }
 
-    /// Takes the memory that a front end has granted for a reply.
+    /// Takes the memory that the front end has granted for a reply.
     pub fn note_grant(&mut self, ticket: Ticket) {
         if self.claims.note_grant(ticket) {
             self.due.insert(ticket.connection);
@@ -192,7 +192,7 @@ impl Connections {
         !self.due.is_empty() || self.totals.share.next().is_some() || self.has_freed_waiting
     }
 
-    /// Returns the first paused request of a connection, if its front end doesn't know that yet.
+    /// Returns the first paused request of a connection, if the front end doesn't know that yet.
     pub(super) fn update_pause(&mut self, id: u64) -> Option<Ticket> {
         if self.table.get(&id)?.window.is_overrun() {
             self.pause_last_reads(id);

@@ -101,9 +101,10 @@ impl Connection {
 /// The steps for the pool.
 impl Connection {
     /// Grants a read ahead of the connection's turn in the round, and returns its size. The requests
-    /// that have arrived earlier have to be decoded first.
+    /// that have arrived earlier have to be decoded first. A connection that discards its input would be
+    /// read in every round, and use up the budget of all others.
     pub fn grant_early_read(&mut self, cx: &mut ConnectionContext) -> Option<usize> {
-        if !self.ready.is_readable || self.pipeline.has_work() {
+        if !self.ready.is_readable || self.pipeline.has_work() || self.pipeline.is_closing {
             return None;
         }
         self.renew_room(cx);
@@ -132,8 +133,8 @@ impl Connection {
     pub fn end_transfer(&mut self, result: Transfer, cx: &mut ConnectionContext) -> io::Result<()> {
         match result {
             Transfer::Received(received) => {
-                self.was_read_early = true;
                 self.note_received(received, cx)?;
+                self.has_read_its_share = self.ready.is_readable;
                 // The budget of work may be used up before this connection's turn.
                 self.count_memory(cx);
             }
