@@ -216,6 +216,11 @@ impl Call {
         if is_range { 0 } else { self.visited_rows() }
     }
 
+    /// Whether it is an XREADGROUP that returns only entries which are new to its group.
+    pub(crate) fn reads_only_new_entries(&self) -> bool {
+        super::stream::delivery::reads_only_new(self.args())
+    }
+
     /// The most elements that the call returns from each of its keys.
     pub(crate) fn returned_rows(&self) -> usize {
         let definition = self.definition();

@@ -16,7 +16,7 @@
 //! last, because a tree that grows at its end has full leaves.
 
 mod claims;
-mod delivery;
+pub(super) mod delivery;
 mod field_names;
 mod groups;
 mod id;

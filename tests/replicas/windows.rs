@@ -247,3 +247,29 @@ fn the_held_write_of_a_closed_connection_has_no_effect() {
     cluster.run_ms(50);
     assert_eq!(value(&cluster.call(leader, 2, get("k"))), None);
 }
+
+#[test]
+fn a_pipeline_of_xreadgroup_waits_only_for_the_entries_that_its_groups_will_get() {
+    for (start_id, read_id, new_bytes, is_held) in [
+        ("$", ">", 4000, false),
+        ("$", ">", 1_000_000, true),
+        ("0", ">", 4000, true),
+        ("$", "0", 4000, true),
+    ] {
+        let mut cluster = Cluster::new(3);
+        let leader = cluster.leader().unwrap();
+        let add = format!("XADD events * n {}", "x".repeat(4000));
+        cluster.call(leader, 0, together(vec![call(&add); 300]));
+        let groups = (0..20).map(|n| call(&format!("XGROUP CREATE events g{n} {start_id}")));
+        cluster.call(leader, 0, together(groups.collect()));
+        let add = format!("XADD events * n {}", "x".repeat(new_bytes));
+        cluster.call(leader, 0, Request::run(call(&add)));
+
+        let read = |n| call(&format!("XREADGROUP GROUP g{n} me STREAMS events {read_id}"));
+        let last_before = cluster.raft(leader).last().index.0;
+        send_all(&mut cluster, leader, (0..20).map(read).map(Request::run).collect());
+        cluster.run_ms(1);
+        let begun = cluster.raft(leader).last().index.0 - last_before;
+        assert_eq!(begun < 20, is_held, "from {start_id}, {begun} reads of {read_id} have begun");
+    }
+}

@@ -9,7 +9,7 @@
 //! | a number | nothing |
 //! | a string | its size |
 //! | elements that are read | the size of their collection while that is small and the client has room; otherwise the read is tried |
-//! | elements that a write returns | their number, times the average size |
+//! | elements that a write returns | their number, times the average size; for XREADGROUP, at most those that its group hasn't got |
 //! | the reply of a script | the large strings in its declared keys; the front end paces the rest, which the data doesn't foretell |
 //! | the reply of SCAN | nothing; the front end paces it |
 //!
@@ -26,7 +26,7 @@ use crate::fsm::data::item::Item;
 use crate::fsm::entries::command::{Action, Proposal};
 use crate::fsm::state::Fsm;
 use crate::request::command::offsets_between;
-use crate::request::{Access, Batch, Call, Command, Key, Many, Verb};
+use crate::request::{Access, Answer, Batch, Call, Command, Key, Many, Reply, Value, Verb};
 use crate::types::collection::Kind;
 use crate::types::{FIELD_NAMES_BYTES, Flags};
 
@@ -57,6 +57,12 @@ const SMALL_WRITE_BYTES: usize = 256;
 
 /// The keys of a longer list aren't looked up.
 const MAX_LISTED_KEYS: usize = 1024;
+
+/// The number of a stream's entries that are read in order to estimate its new ones.
+const SAMPLED_ENTRIES: usize = 8;
+
+/// The rows that this may take.
+const SAMPLE_ROWS: usize = 256;
 
 /// A smaller entry can't make the reads of a pipeline large.
 const LARGE_ENTRY_BYTES: usize = 32 << 10;
@@ -475,9 +481,37 @@ impl ReplyForecast<'_> {
         let keys = call.named_keys().iter().take(MAX_LISTED_KEYS);
         let elements = call.returned_rows();
         let has_source = |access: Access| access.reads() || call.definition().returns.is_some();
-        keys.filter(|(_, access)| has_source(*access))
-            .map(|(key, _)| self.elements_bytes(key, elements))
-            .sum()
+        let sources = keys.filter(|(_, access)| has_source(*access));
+        let bytes = sources.map(|(key, _)| self.elements_bytes(key, elements)).sum();
+        if bytes <= SMALL_VALUE_BYTES || !call.reads_only_new_entries() {
+            return bytes;
+        }
+
+        // Without this, each consumer would claim memory for the old entries of its stream too.
+        let streams = call.keys().iter().zip(call.queries()).take(MAX_LISTED_KEYS);
+        let sizes = streams.map(|((key, _), query)| self.undelivered_bytes(key, query, elements));
+        sizes.sum::<Option<usize>>().map_or(bytes, |undelivered| undelivered.min(HUGE_BYTES))
+    }
+
+    /// The size of the entries that `query` counts, but at most of `limit`. The newest stand for all of
+    /// them. Returns `None` if they are too large to be tried, or if the group is missing.
+    fn undelivered_bytes(&self, key: &Key, query: Call, limit: usize) -> Option<usize> {
+        let try_query = |call| {
+            let batch = Batch::of(Command::Call(call));
+            self.fsm?.view(0).try_query(&batch, 0, &mut { SAMPLE_ROWS }).ok()
+        };
+        let Reply::Answers(answers) = try_query(query)? else { return None };
+        let count = match answers[..] {
+            [Answer::Value(Value::Integer(0))] => return Some(0),
+            [Answer::Value(Value::Integer(count))] if count < i64::MAX => limit.min(count as usize),
+            _ => return None,
+        };
+
+        let sampled = count.min(SAMPLED_ENTRIES);
+        let sampled_text = sampled.to_string();
+        let args = [b"xrevrange", &key.name[..], b"+", b"-", b"count", sampled_text.as_bytes()];
+        let sample = try_query(Call::parse(key.db, &args).ok()?)?;
+        Some(sample.size_bytes() / sampled * count)
     }
 }
 

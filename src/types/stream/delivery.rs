@@ -130,6 +130,13 @@ pub fn most_delivered(args: &Args) -> usize {
     Read::of(args).map_or(0, |read| read.limit)
 }
 
+/// Whether a call is an XREADGROUP that returns only entries which are new to its group.
+pub fn reads_only_new(args: &Args) -> bool {
+    let has_no_ids = |read: Read| args.from(read.keys.end).all(|id| id == b">");
+    args.is(0, "xreadgroup")
+        && Read::of(args).is_some_and(|read| read.min_idle_ms.is_none() && has_no_ids(read))
+}
+
 /// The names of the group and the consumer count as a reply for each stream. Short ones are within
 /// the bound for an entry.
 pub fn reach_of_group_read(args: &Args) -> Reach {
