@@ -101,6 +101,14 @@ pub fn resident_bytes() -> Option<u64> {
     None
 }
 
+pub fn anonymous_bytes() -> Option<u64> {
+    None
+}
+
+pub fn swapped_bytes() -> Option<u64> {
+    None
+}
+
 /// Returns `None`, because the system doesn't tell how much memory this process has received from
 /// it.
 pub fn mapped_bytes() -> Option<u64> {

@@ -6,8 +6,9 @@ mod optional_calls;
 use std::fs::{File, OpenOptions};
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::fs::{
@@ -55,6 +56,24 @@ fn means_synchronised(state: i32) -> bool {
 /// The memory that this process occupies, in bytes. `None` if the system doesn't tell.
 pub fn resident_bytes() -> Option<u64> {
     size_in_status("VmRSS:")
+}
+
+/// The part of the resident memory that the system can't drop, because it belongs to no file.
+pub fn anonymous_bytes() -> Option<u64> {
+    // The file stays open, because a busy node reads it a thousand times a second.
+    static FILE: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/statm").ok());
+    let mut buffer = [0; 256];
+    let count = FILE.as_ref()?.read_at(&mut buffer, 0).ok()?;
+
+    let mut sizes = str::from_utf8(&buffer[..count]).ok()?.split(' ').skip(1);
+    let resident_pages: u64 = sizes.next()?.parse().ok()?;
+    let file_pages: u64 = sizes.next()?.parse().ok()?;
+    Some(resident_pages.saturating_sub(file_pages) * rustix::param::page_size() as u64)
+}
+
+/// The memory of this process that is swapped out.
+pub fn swapped_bytes() -> Option<u64> {
+    size_in_status("VmSwap:")
 }
 
 /// The private memory that this process has received from the system, whether it occupies it or

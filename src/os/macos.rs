@@ -14,9 +14,9 @@ use socket2::{SockRef, TcpKeepalive};
 
 use super::DiskSpace;
 pub use super::fallback::{
-    container_memory_bytes, free_memory_bytes, is_open_here_only, lower_priority, mapped_bytes,
-    open_direct, overwrite_in_place, prefer_to_be_killed, release_pages, return_blocks_at_once,
-    return_free_memory, try_optional_calls, zeros_from,
+    anonymous_bytes, container_memory_bytes, free_memory_bytes, is_open_here_only, lower_priority,
+    mapped_bytes, open_direct, overwrite_in_place, prefer_to_be_killed, release_pages,
+    return_blocks_at_once, return_free_memory, swapped_bytes, try_optional_calls, zeros_from,
 };
 
 pub const CLOCK_COUNTS_SLEEP: bool = true;

@@ -89,7 +89,8 @@ pub use system::{boot_id, is_clock_synchronised};
 // Statistics.
 pub use family::{processor_times, thread_time};
 pub(crate) use system::{
-    container_memory_bytes, disk_space, free_memory_bytes, total_memory_bytes,
+    anonymous_bytes, container_memory_bytes, disk_space, free_memory_bytes, swapped_bytes,
+    total_memory_bytes,
 };
 pub use system::{mapped_bytes, resident_bytes};
 

@@ -20,10 +20,10 @@ use windows_sys::core::BOOL;
 
 use super::DiskSpace;
 pub use super::fallback::{
-    boot_id, container_memory_bytes, inherit_keep_alive, is_clock_synchronised, is_open_here_only,
-    mapped_bytes, monotonic_micros, open_direct, overwrite_in_place, prefer_to_be_killed,
-    raise_descriptor_limit, release_pages, return_blocks_at_once, return_free_memory,
-    try_optional_calls, zeros_from,
+    anonymous_bytes, boot_id, container_memory_bytes, inherit_keep_alive, is_clock_synchronised,
+    is_open_here_only, mapped_bytes, monotonic_micros, open_direct, overwrite_in_place,
+    prefer_to_be_killed, raise_descriptor_limit, release_pages, return_blocks_at_once,
+    return_free_memory, swapped_bytes, try_optional_calls, zeros_from,
 };
 pub use acl::*;
 pub use files::*;

@@ -86,10 +86,8 @@ pub fn run_with(mut settings: Settings) -> Result<(), StartError> {
     let supervised = is_supervised.then(SupervisedStart::begin).transpose()?;
 
     settings.read_mode = system::platform::safe_read_mode(settings.read_mode);
-    system::memory::check_limit(settings.memory.bytes);
     let headroom = system::memory::headroom(settings.machine_limit_bytes);
-    settings.clients.buffers_total_bytes =
-        headroom.budget_bytes(settings.clients.buffers_total_bytes);
+    settings.clients.headroom_share_bytes = headroom.share_for_requests();
 
     let descriptors = crate::os::raise_descriptor_limit();
     let clients = ClientPorts::bind(&settings)?;

@@ -35,7 +35,7 @@ fn send(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<(Nod
     (1 << 32..).zip(requests).map(send).collect()
 }
 
-fn run(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<Reply> {
+pub fn run(cluster: &mut Cluster, node: NodeId, requests: Vec<Request>) -> Vec<Reply> {
     send(cluster, node, requests).into_iter().map(|asked| cluster.wait_for(asked)).collect()
 }
 
@@ -43,11 +43,11 @@ fn sets(count: usize) -> Vec<Request> {
     (0..count).map(|number| set("k", &number.to_string())).collect()
 }
 
-fn call(line: &str) -> Request {
+pub fn call(line: &str) -> Request {
     Request::run(Command::Call(Call::parse(0, &Vec::from_iter(line.split(' '))).unwrap()))
 }
 
-fn delete(name: &'static str) -> Request {
+pub fn delete(name: &'static str) -> Request {
     Request::run(Command::Delete(Key::new(name)))
 }
 

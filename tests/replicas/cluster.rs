@@ -65,6 +65,10 @@ pub struct Cluster {
     pub closed: BTreeSet<(NodeId, u64)>,
     /// The requests that wait for their clients, in the order in which they were paused.
     pub held: VecDeque<(NodeId, Ticket)>,
+    /// The memory of each machine.
+    pub system_bytes: u64,
+    /// The nodes that have asked their servers to return unused memory.
+    pub returning_memory: BTreeSet<NodeId>,
     /// The claims for replies that no front end has taken yet.
     pub claims: Vec<Claim>,
     /// Links on which messages are lost, each from one node to another.
@@ -206,6 +210,8 @@ impl Cluster {
             keeps_fences: false,
             closed: BTreeSet::new(),
             held: VecDeque::new(),
+            system_bytes: u64::MAX,
+            returning_memory: BTreeSet::new(),
             claims: Vec::new(),
             cut_links: BTreeSet::new(),
             nodes_by_address: BTreeMap::new(),
@@ -288,6 +294,7 @@ impl Cluster {
             memory: self.memory,
             default_memory_bytes: self.is_memory_default.then_some(self.memory.bytes),
             machine_limit_bytes: self.machine_limit_bytes,
+            system_bytes: self.system_bytes,
             applied_bytes_per_turn: self.applied_bytes_per_turn,
             program: self.program_of(id(number)),
             max_backlog_bytes: self.max_backlog_bytes,
@@ -591,6 +598,9 @@ impl Cluster {
         }
         self.held.extend(effects.paused.into_iter().map(|ticket| (id, ticket)));
         self.claims.extend(effects.claims);
+        if effects.returns_memory {
+            self.returning_memory.insert(id);
+        }
         for connection in effects.closed {
             self.closed.insert((id, connection));
             self.input(id, Input::ConnectionClosed { connection });

@@ -79,7 +79,7 @@ fn read_after_readonly(cluster: &mut Cluster, node: NodeId, key: &str) -> Option
     value(&cluster.wait_for(asked))
 }
 
-fn transfer(cluster: &mut Cluster, to: NodeId) {
+pub fn transfer(cluster: &mut Cluster, to: NodeId) {
     let request = Request::Transfer { to: Some(format!("node{}", to.0)) };
     assert_eq!(cluster.call(to, 99, request), Reply::Done);
     cluster.run_ms(100);

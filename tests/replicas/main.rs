@@ -43,6 +43,7 @@ mod old_version;
 mod order;
 mod outages;
 mod pipelines;
+mod pressure;
 mod pubsub;
 mod read_permits;
 mod read_replicas;

@@ -14,7 +14,7 @@ use crate::request::security::{DEFAULT_USER, PasswordHash, SecurityChange};
 use crate::request::{Key, MemoryLimit};
 use crate::util::format::Program;
 
-/// The default of [`Config::max_pending_bytes`], which is an eighth of the budget for buffers.
+/// The default of [`Config::max_pending_bytes`], which is an eighth of the largest budget for buffers.
 pub(crate) const USUAL_PENDING_BYTES: usize = 64 << 20;
 
 /// The settings of a group and its router.

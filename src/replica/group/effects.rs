@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::auth::key_file_update::KeyFileUpdate;
 use super::auth::key_holders::{KeyReport, Recipient};
+use super::capacity::pressure::ProcessMemory;
 use super::integrity::acknowledged::{AcknowledgedIndexes, Run};
 use super::messages::{Peer, PeerMessage, Probe};
 use super::pushes::SharedPush;
@@ -116,6 +117,8 @@ pub enum Input {
     Granted(Ticket),
     /// The machine, or the container, has this many bytes of memory free.
     FreeMemory(u64),
+    /// The server has measured its own process.
+    ProcessMemory(ProcessMemory),
     /// The latest results of the server's checks of links, names, the certificate and an idle disk.
     Checked {
         /// The problems that they have found.
@@ -214,6 +217,7 @@ pub(crate) enum GroupInput {
 
     // The operating system and the operator cause these.
     FreeMemory(u64),
+    ProcessMemory(ProcessMemory),
     ClockSynchronised(bool),
     Stop,
 }
@@ -371,6 +375,8 @@ pub struct Effects {
     pub drained: bool,
     /// Whether a committed entry has removed this node from its cluster.
     pub removed: bool,
+    /// Whether the server has to return unused memory, and then send an [`Input::ProcessMemory`].
+    pub returns_memory: bool,
     /// How long the slowest entry took from its proposal on this node until it was applied in this
     /// turn; `None` if there was none. It is for the metrics.
     pub slowest_commit: Option<Duration>,

@@ -155,6 +155,7 @@ impl Group {
             GroupInput::FreeMemory(bytes) => {
                 core.capacity.copy_on_write.follow_free_memory(&core.fsm, bytes)
             }
+            GroupInput::ProcessMemory(memory) => self.on_process_memory(now, memory),
             GroupInput::Durable { seq, journal_bytes, written_bytes, room_bytes } => {
                 core.raft.durable(seq);
                 self.snapshots.own.on_batch(&core.raft, written_bytes);
@@ -473,8 +474,10 @@ impl Group {
     pub(crate) fn end_turn(&mut self, now: Now, turn: Turn) -> Effects {
         let Turn { ready, mut has_more_work } = turn;
         let core = &mut self.core;
-        core.fsm.set_tight(headroom::is_tight(core.config.system_bytes, core.fsm.memory_bytes()));
-        has_more_work |= core.fsm.reclaim(RECLAIM_KEYS_PER_TURN);
+        let is_tight = headroom::is_tight(core.config.system_bytes, core.fsm.memory_bytes());
+        core.fsm.set_tight(is_tight || core.capacity.pressure.is_low());
+        core.capacity.has_garbage = core.fsm.reclaim(RECLAIM_KEYS_PER_TURN);
+        has_more_work |= core.capacity.has_garbage;
         // The draft of a large entry has to survive a turn that had no time for its request.
         if self.speculation.is_turn_full() {
             core.proposals.draft.keep();

@@ -65,9 +65,11 @@ pub use crate::fsm::Origin;
 pub(crate) use crate::fsm::data::store::DefragCursor;
 pub use crate::lua::stack::Interpreter;
 pub use crate::raft::ReadId;
+pub(crate) use admission::bundles::BUNDLE_TOO_LARGE;
 pub use auth::key_file_update::KeyFileUpdate;
 pub use auth::key_holders::{KeyReport, Recipient, Visit};
 pub use auth::key_ring::{KeyChange, KeyRing, NodeKey, Stamp};
+pub use capacity::pressure::ProcessMemory;
 pub use config::{Config, Requirepass};
 pub use effects::{
     ARRIVAL_BYTES, AskedCommand, CanWait, DiskUsage, Effects, Input, RunEvent, WaitedRead,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::auth::key_rotation;
 use super::capacity::settings::explain_too_small;
-use super::capacity::{headroom, volumes};
+use super::capacity::volumes;
 use super::config::Config;
 use super::effects::Effects;
 use super::group::Group;
@@ -54,6 +54,11 @@ impl Group {
     /// The memory limit of the data set.
     pub fn memory_limit(&self) -> MemoryLimit {
         self.core.capacity.limit
+    }
+
+    /// The size at which this node evicts keys or refuses writes now.
+    pub(crate) fn limit_in_force_bytes(&self) -> u64 {
+        self.core.capacity.limit_in_force_bytes()
     }
 
     /// Whether all entries of the log are applied, apart from memory settings that this node has
@@ -388,7 +393,8 @@ impl Group {
             warnings.push(warnings::majority_disks_full());
         }
 
-        let MemoryLimit { bytes: limit_bytes, eviction } = self.core.capacity.limit;
+        let limit_bytes = self.core.capacity.limit_in_force_bytes();
+        let eviction = self.core.capacity.limit.eviction;
         let percent_of_limit = |bytes: u64| bytes.saturating_mul(100) / limit_bytes.max(1);
         let percent = percent_of_limit(self.core.fsm.used_bytes());
         // A cache that may evict any key is meant to be full.
@@ -402,7 +408,7 @@ impl Group {
         if sessions_percent >= SESSIONS_WARNING_PERCENT {
             warnings.push(warnings::sessions_take_memory(sessions_percent));
         }
-        warnings.extend(headroom::warning(self.core.config.system_bytes, limit_bytes));
+        warnings.extend(self.core.capacity.pressure_warning());
         if let Some(mode) = self.core.fsm.import_mode()
             && self.core.leads
         {

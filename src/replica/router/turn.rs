@@ -232,6 +232,10 @@ impl Router {
             Input::Snapshot(report) => self.group.step(now, GroupInput::Snapshot(report)),
             Input::Worked(work) => self.group.step(now, GroupInput::Worked(work)),
             Input::FreeMemory(bytes) => self.group.step(now, GroupInput::FreeMemory(bytes)),
+            Input::ProcessMemory(mut memory) => {
+                memory.buffer_bytes += self.clients.connections.loads.foreign_bytes as u64;
+                self.group.step(now, GroupInput::ProcessMemory(memory))
+            }
             Input::ClockSynchronised(is_synchronised) => {
                 self.group.step(now, GroupInput::ClockSynchronised(is_synchronised))
             }
@@ -369,7 +373,7 @@ impl Router {
         let connections = &mut clients.connections;
         effects.paused = connections.end_turn(group);
         effects.claims = std::mem::take(&mut connections.claims.news);
-        self.bundles.split_replies(&mut effects.replies);
+        self.bundles.split_replies(now.time, &mut effects.replies);
 
         effects.drained &= connections.loads.waiting + connections.loads.reading == 0
             && !connections.is_any_due()

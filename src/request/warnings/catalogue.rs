@@ -154,13 +154,11 @@ catalogue! {
         => "Sessions keep their replies until their client closes, or for an hour after their last \
             write. Close clients properly, and reuse them. Otherwise raise the limit. The warning \
             begins at 25 %.";
-    MemoryLimitTooHigh =
-        memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice), Warning:
-        "the memory limit is too high"
-        ": with {limit_bytes} bytes of data this node needs {needed_bytes}, and its machine has \
-         {system_bytes}; give it more memory{advice}"
-        => "Give the machine or the container more memory, or lower the limit. Otherwise the system \
-            may kill the node when its data set is nearly full.";
+    LowMemory = low_memory(margin_bytes, effect), Warning:
+        "this node is low on memory"
+        ": it needs {margin_bytes} free bytes{effect}; give it more memory, or lower maxmemory"
+        => "Give the machine or the container more memory, or lower the limit. Until then, a leader \
+            evicts keys or answers `OOM` before its data set has reached `maxmemory`.";
     MemoryFlagsDiffer = memory_flags_differ(name, flags, adopted), Warning:
         "the memory flags of"
         " {name} ({flags}) have no effect until all members have them: the flags that the \

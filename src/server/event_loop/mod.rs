@@ -55,6 +55,7 @@ mod free_memory;
 pub(super) mod like_redis;
 mod named_clients;
 mod periodic;
+mod process_memory;
 mod risks;
 mod small_files;
 mod start;
@@ -304,6 +305,9 @@ impl EventLoop {
         // Messages go first, because a commit waits for a follower, whose way is the longer one.
         self.send_to_peers(&mut effects);
         self.submit_disk_jobs(&mut effects);
+        if effects.returns_memory {
+            self.periodic.return_memory(self.router.group());
+        }
 
         for (node, list) in effects.client_lists.drain(..) {
             self.frontend.common.named.set_list_of(node.0, list, Instant::now().into_std());

@@ -13,11 +13,12 @@ use super::data_directory::{self, Findings};
 use super::free_memory;
 use super::like_redis::Watch;
 use super::named_clients::NamedClients;
+use super::process_memory::Gauge;
 use super::risks::Risks;
 use super::timers::{Timer, TimerTable};
-use super::unused_memory::UnusedMemory;
+use super::unused_memory::{Cause, UnusedMemory};
 use crate::os;
-use crate::replica::group::{Group, Input};
+use crate::replica::group::{Group, Input, ProcessMemory};
 use crate::replica::router::Router;
 use crate::server::config::Settings;
 use crate::server::disk::clock_file;
@@ -26,7 +27,7 @@ use crate::server::frontend::Frontend;
 use crate::server::peers::Peers;
 use crate::server::peers::checks::Checks;
 use crate::server::queues::job::Job;
-use crate::server::system::platform;
+use crate::server::system::{memory, platform};
 
 /// The interval of [`Timer::WallClock`] while the node knows log time, and so depends less on that clock.
 const SETTLED_CLOCK_INTERVAL: Duration = Duration::from_secs(5);
@@ -37,6 +38,7 @@ pub(super) struct Periodic {
     pub(super) settings: Settings,
     pub(super) peers: Rc<Peers>,
     free_memory: Job<()>,
+    gauge: Gauge,
     checks: Checks,
     named_clients: NamedClients,
     pub(super) history: Option<Arc<Keeper>>,
@@ -67,6 +69,7 @@ impl Periodic {
             settings: settings.clone(),
             peers,
             free_memory: Job::default(),
+            gauge: Gauge::default(),
             checks: Checks::new(settings.tls.clone(), settings.data_dir.join(clock_file::NAME)),
             named_clients: NamedClients::default(),
             history,
@@ -90,6 +93,35 @@ impl Periodic {
         while let Some(timer) = self.timers.next_expired(now) {
             self.on_timer(timer, group, frontend);
         }
+
+        // This needs no timer, because a process grows only while it takes turns.
+        if self.gauge.is_due(now) {
+            let is_after_return = false;
+            self.measure_process(now, frontend, is_after_return);
+        }
+    }
+
+    /// Returns unused memory to the system, because the group has asked for that.
+    pub fn return_memory(&mut self, group: &Group) {
+        self.unused_memory.demand(group.fsm());
+    }
+
+    /// Tells the front end and the group how much memory is free.
+    fn measure_process(&mut self, now: Instant, frontend: &mut Frontend, is_after_return: bool) {
+        let budget = &mut frontend.common.buffers;
+        let usage = budget.usage();
+        let Some(free_bytes) = self.gauge.measure(now) else {
+            // Only Linux measures. Elsewhere, the buffers are taken to share the headroom.
+            let headroom = memory::headroom(self.settings.machine_limit_bytes);
+            let free_bytes = headroom.bytes().saturating_sub(usage.buffered_bytes as u64);
+            return budget.follow_free_memory(free_bytes);
+        };
+        budget.follow_free_memory(free_bytes);
+
+        let client_bytes = usage.buffered_bytes.max(usage.counted_bytes);
+        let buffer_bytes = (client_bytes + self.peers.buffered_bytes()) as u64;
+        let memory = ProcessMemory { free_bytes, buffer_bytes, is_after_return };
+        self.peers.inbox.submit(Input::ProcessMemory(memory));
     }
 
     /// Tells the jobs what they need to know of the group, before tasks run.
@@ -100,8 +132,9 @@ impl Periodic {
     /// Serves the jobs after tasks have run, and takes the results of those that have finished.
     pub fn serve_jobs(&mut self, router: &mut Router, frontend: &mut Frontend) {
         self.unused_memory.move_slice(router);
-        if self.unused_memory.take_outcome() {
+        if let Some(cause) = self.unused_memory.take_outcome() {
             self.timers.restart(Timer::UnusedMemory, Instant::now());
+            self.measure_process(Instant::now(), frontend, cause == Cause::Demand);
         }
 
         let group = router.group();
@@ -135,8 +168,10 @@ impl Periodic {
         }
     }
 
-    /// Measures the free memory, if a snapshot may need some.
+    /// Measures the swapped size, and the machine's free memory if a snapshot may need some.
     fn measure_free_memory(&mut self, group: &Group) {
+        self.gauge.measure_swap();
+
         // Reading the statistics of all control groups is a third of an idle node's system calls.
         if free_memory::may_be_needed(group.fsm()) {
             self.free_memory.start(free_memory::report(Rc::clone(&self.peers.inbox)));

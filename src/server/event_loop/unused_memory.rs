@@ -12,7 +12,8 @@
 //! moves all trees and large items together, in slices too, and returns the pages that they leave.
 //!
 //! A node does this only if it is likely to help, or after MEMORY PURGE. A busy node waits for a quiet
-//! second, unless it holds much more than it needs, or nearly all memory of its machine.
+//! second, unless it holds much more than it needs. A node that is low on memory does it whenever its
+//! [group](crate::replica::group::capacity::pressure) demands it.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -24,6 +25,7 @@ use tokio::time::sleep;
 use crate::fsm::Fsm;
 use crate::fsm::data::store::DefragCursor;
 use crate::os;
+use crate::replica::group::capacity::pressure::margin_bytes;
 use crate::replica::router::Router;
 use crate::server::queues::job::Job;
 use crate::server::system::memory;
@@ -61,8 +63,19 @@ const NOTABLE_SHARE: u64 = 16;
 
 const PAUSE_AFTER_SLICE: Duration = Duration::from_millis(1);
 
+/// Writes wait for no pass that has taken this long.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
+
 /// After attempts with little effect, up to this many looks are skipped.
 const MAX_SKIPPED: u32 = 31;
+
+/// The reason for an attempt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Cause {
+    Surplus,
+    Purge,
+    Demand,
+}
 
 /// Decides when an attempt to return memory begins: less often if the last one had little effect.
 #[derive(Default)]
@@ -72,6 +85,8 @@ pub struct UnusedMemory {
     last_look: Option<(Instant, Duration)>,
     looks_to_skip: u32,
     skipped: u32,
+    /// Whether the group's demand waits for the end of an earlier attempt.
+    is_demanded: bool,
     defragmenter: Defragmenter,
     attempt: Job<AttemptResult>,
 }
@@ -99,15 +114,40 @@ impl UnusedMemory {
             }
         }
 
+        self.begin(if is_purge { Cause::Purge } else { Cause::Surplus }, is_busy);
+    }
+
+    /// Begins an attempt as soon as possible. An earlier one may have missed the memory in question.
+    pub fn demand(&mut self, fsm: &Fsm) {
+        self.observe(fsm);
+        self.is_demanded = true;
+        self.begin_if_demanded();
+    }
+
+    fn begin_if_demanded(&mut self) {
+        if self.is_demanded && !self.attempt.is_running() {
+            self.is_demanded = false;
+            let is_busy = true;
+            self.begin(Cause::Demand, is_busy);
+        }
+    }
+
+    fn begin(&mut self, cause: Cause, is_busy: bool) {
+        let before = Footprint::of(&self.data_set);
+        self.defragmenter.observe(before);
+
         let data_set = Rc::clone(&self.data_set);
         let mut defragmenter = self.defragmenter;
         self.attempt.start(async move {
             return_free_pages().await;
-            if is_purge || defragmenter.is_due(Footprint::of(&data_set), is_busy) {
+            // A pass skips what a snapshot shares, so it isn't worth the wait of writes then.
+            let is_premature = cause == Cause::Demand && data_set.is_taking_snapshot.get();
+            let is_due = !is_premature && defragmenter.is_due(Footprint::of(&data_set), is_busy);
+            if cause == Cause::Purge || is_due {
                 defragmenter.run(&data_set).await;
             }
             let was_worth_it = Footprint::of(&data_set).is_notably_below(before);
-            AttemptResult { defragmenter, was_worth_it }
+            AttemptResult { cause, defragmenter, was_worth_it }
         });
     }
 
@@ -136,9 +176,9 @@ impl UnusedMemory {
         pass.send(slice).ok();
     }
 
-    /// Takes the outcome of an attempt that has ended. Returns whether there was one.
-    pub fn take_outcome(&mut self) -> bool {
-        let Some(outcome) = self.attempt.take_result() else { return false };
+    /// Takes the outcome of an attempt that has ended. Returns its cause, if there was one.
+    pub fn take_outcome(&mut self) -> Option<Cause> {
+        let outcome = self.attempt.take_result()?;
         self.defragmenter = outcome.defragmenter;
 
         // The back-off doubles the time between attempts: 1, 3, 7 and so on looks are skipped.
@@ -148,12 +188,14 @@ impl UnusedMemory {
 
         // The attempt's own CPU time must not make the node look busy.
         self.measure_load();
-        true
+        self.begin_if_demanded();
+        Some(outcome.cause)
     }
 }
 
 /// The result of an attempt.
 struct AttemptResult {
+    cause: Cause,
     defragmenter: Defragmenter,
     /// Whether the process has become notably smaller.
     was_worth_it: bool,
@@ -191,25 +233,23 @@ struct Slice {
 struct Footprint {
     resident_bytes: u64,
     used_bytes: u64,
-    /// The memory of the machine.
-    system_bytes: u64,
+    /// The memory that the process leaves free; `u64::MAX` if that isn't known.
+    free_bytes: u64,
 }
 
 impl Footprint {
     fn of(data_set: &DataSet) -> Self {
         let used_bytes = data_set.used_bytes.get();
-        Self { resident_bytes: resident_bytes(), used_bytes, system_bytes: memory::system_bytes() }
+        let free_bytes = memory::free_bytes().unwrap_or(u64::MAX);
+        Self { resident_bytes: resident_bytes(), used_bytes, free_bytes }
     }
 
     /// Whether the process should try to return memory.
     fn has_surplus(self, is_busy: bool) -> bool {
         let busy_bytes = if is_busy { BUSY_SURPLUS_BYTES } else { 0 };
         let usual_bytes = self.used_bytes / 4 + SPARE_BYTES + busy_bytes;
-
-        // On a small machine, the system would kill the node before it had the usual surplus.
-        let free_bytes = self.system_bytes.saturating_sub(self.used_bytes);
-        let bearable_bytes = (free_bytes / 8 * 7).max(self.used_bytes / 8 + SPARE_BYTES);
-        self.overhead_bytes() >= usual_bytes.min(bearable_bytes)
+        let is_low = self.free_bytes < margin_bytes(memory::system_bytes());
+        is_low || self.overhead_bytes() >= usual_bytes
     }
 
     fn overhead_bytes(self) -> u64 {
@@ -257,7 +297,7 @@ impl Defragmenter {
 
     async fn run(&mut self, data_set: &DataSet) {
         let before = Footprint::of(data_set);
-        let max_growth_bytes = before.notable_bytes().max(SPARE_BYTES);
+        let max_growth_bytes = before.notable_bytes().max(SPARE_BYTES).min(before.free_bytes / 2);
         self.was_stopped = !move_in_slices(data_set, max_growth_bytes).await;
 
         // Another pass may help if this one did, or if it had to skip what a snapshot shares.
@@ -274,12 +314,13 @@ async fn move_in_slices(data_set: &DataSet, max_growth_bytes: u64) -> bool {
     let mut cursor = DefragCursor::default();
     let mut growth_bytes = 0;
     let mut has_more = true;
+    let started_at = Instant::now();
     while has_more {
         sleep(PAUSE_AFTER_SLICE).await;
 
         let slice = data_set.next_slice(cursor).await;
         cursor = slice.cursor;
-        has_more = slice.has_more;
+        has_more = slice.has_more && !holds_writes_too_long(started_at);
         growth_bytes = (growth_bytes + slice.bytes_after).saturating_sub(slice.bytes_before);
 
         if growth_bytes > max_growth_bytes || !has_more {
@@ -293,6 +334,12 @@ async fn move_in_slices(data_set: &DataSet, max_growth_bytes: u64) -> bool {
         }
     }
     true
+}
+
+/// Whether a pass has to end early, because writes wait for its result.
+fn holds_writes_too_long(started_at: Instant) -> bool {
+    let is_critical = |free_bytes| free_bytes < margin_bytes(memory::system_bytes()) / 2;
+    started_at.elapsed() >= LONGEST_WAIT && memory::free_bytes().is_some_and(is_critical)
 }
 
 /// Gives the pages without data to the system.
@@ -357,7 +404,7 @@ mod tests {
     use super::*;
 
     fn occupying(mib: u64) -> Footprint {
-        Footprint { resident_bytes: mib << 20, used_bytes: 100 << 20, system_bytes: 8 << 30 }
+        Footprint { resident_bytes: mib << 20, used_bytes: 100 << 20, free_bytes: u64::MAX }
     }
 
     #[test]
@@ -387,8 +434,10 @@ mod tests {
 
     #[test]
     fn a_busy_node_returns_memory_before_it_fills_its_machine() {
-        let in_container = |mib| Footprint { system_bytes: 160 << 20, ..occupying(mib) };
+        let leaving = |free_bytes| Footprint { free_bytes, ..occupying(140) };
+        let margin_bytes = margin_bytes(memory::system_bytes());
         let is_busy = true;
-        assert_eq!([140, 155].map(|mib| in_container(mib).has_surplus(is_busy)), [false, true]);
+        assert!(!leaving(margin_bytes).has_surplus(is_busy));
+        assert!(leaving(margin_bytes - 1).has_surplus(is_busy));
     }
 }

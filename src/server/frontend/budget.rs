@@ -8,6 +8,9 @@
 //! | a claim for a reply | its request begins | the reply is made |
 //! | a reply or a message | it is made | it is written to the socket |
 //!
+//! It is a quarter of the memory that the process would leave free without its buffers, because they take
+//! up to 3.5 times their length.
+//!
 //! The front end counts the connections, and the router the claims for which there is room at once.
 //! Each checks the account's rule by itself. Only a connection that finds no room enters the waitlist
 //! here; see `net/connection/memory.rs` and `net/rounds/memory_waits.rs`.
@@ -19,10 +22,19 @@ use super::buffers::{BufferUsage, SharedParts};
 use crate::replica::group::ClientBuffers;
 use crate::replica::group::requests::account::{ALWAYS_BYTES, Waitlist};
 
+const FREE_MEMORY_DIVISOR: usize = 4;
+
+/// Less free memory counts as this. Closing clients for less would save nearly nothing.
+const LEAST_FREE_BYTES: usize = 4 << 20;
+
 /// See the [module](self).
 #[derive(Default)]
 pub struct Budget {
     pub total_bytes: usize,
+    /// The largest budget, however much memory is free.
+    most_bytes: usize,
+    /// The size of unsent replies at which clients are closed.
+    pub most_unsent_bytes: usize,
     /// The memory of all connections, without their shared parts.
     pub own_usage: BufferUsage,
     pub shared_parts: Arc<SharedParts>,
@@ -38,8 +50,21 @@ pub struct Budget {
 }
 
 impl Budget {
-    pub fn new(total_bytes: usize) -> Self {
-        Self { total_bytes, ..Self::default() }
+    pub fn new(most_bytes: usize) -> Self {
+        Self {
+            total_bytes: most_bytes,
+            most_bytes,
+            most_unsent_bytes: most_bytes,
+            ..Self::default()
+        }
+    }
+
+    /// Adapts to the memory that the process leaves free. Filling a claim doesn't shrink the budget.
+    pub fn follow_free_memory(&mut self, free_bytes: u64) {
+        let free_bytes = usize::try_from(free_bytes).unwrap_or(usize::MAX).max(LEAST_FREE_BYTES);
+        let available_bytes = free_bytes.saturating_add(self.usage().buffered_bytes);
+        self.total_bytes = self.most_bytes.min(available_bytes / FREE_MEMORY_DIVISOR);
+        self.most_unsent_bytes = self.most_bytes.min(free_bytes);
     }
 
     /// The memory of all connections.
@@ -63,12 +88,17 @@ impl Budget {
         self.free_bytes_beside(self.claimed_bytes)
     }
 
-    /// By how much the buffers exceed the budget, as after replies that no estimate has foreseen.
-    /// Claims and requests end by themselves, so they cost no client its connection.
+    /// The part of the budget that is free beyond half of it. Input without a known end gets no more.
+    #[inline]
+    pub fn spare_bytes(&self) -> usize {
+        self.free_bytes().saturating_sub(self.total_bytes / 2)
+    }
+
+    /// By how much unsent replies exceed the free memory, as after some that no estimate has foreseen.
+    /// Claims and requests end by themselves, and input can wait in its socket, so they cost no client
+    /// its connection. Neither does a budget that shrinks.
     pub fn excess_bytes(&self) -> usize {
-        let BufferUsage { buffered_bytes, counted_bytes } = self.usage();
-        let allowed_bytes = self.total_bytes + self.exempt_bytes;
-        buffered_bytes.min(counted_bytes).saturating_sub(allowed_bytes)
+        self.usage().unsent_bytes.saturating_sub(self.most_unsent_bytes + self.exempt_bytes)
     }
 
     /// Measures the budget for the next turn. Returns `None` if the router has nearly this result.

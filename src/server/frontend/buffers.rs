@@ -25,24 +25,28 @@ pub struct BufferUsage {
     /// The part of the budget that is taken: these buffers, the requests without a reply and the
     /// claims, beyond what each connection may always hold.
     pub counted_bytes: usize,
+    /// The unsent replies and messages within that part.
+    pub unsent_bytes: usize,
 }
 
 impl BufferUsage {
-    /// The usage of bytes that exist, and that all count.
+    /// The usage of unsent bytes that all count.
     pub fn of(bytes: usize) -> Self {
-        Self { buffered_bytes: bytes, counted_bytes: bytes }
+        Self { buffered_bytes: bytes, counted_bytes: bytes, unsent_bytes: bytes }
     }
 
     #[inline]
     pub fn add(&mut self, other: Self) {
         self.buffered_bytes += other.buffered_bytes;
         self.counted_bytes += other.counted_bytes;
+        self.unsent_bytes += other.unsent_bytes;
     }
 
     #[inline]
     pub fn remove(&mut self, other: Self) {
         self.buffered_bytes -= other.buffered_bytes;
         self.counted_bytes -= other.counted_bytes;
+        self.unsent_bytes -= other.unsent_bytes;
     }
 }
 

@@ -29,10 +29,6 @@ pub struct Client {
     pub traffic: Traffic,
     /// The memory that its connection used at the end of its last round.
     pub buffers: Buffers,
-    /// The memory that it holds or has claimed, and shares with no other connection.
-    pub own_bytes: usize,
-    /// Whether it has neither read nor sent for a second, although the node waits for that.
-    pub has_stalled: bool,
     /// The name, library and state of the client.
     pub description: ClientDescription,
     /// The fingerprints of the keys that it watches.
@@ -63,8 +59,6 @@ impl Client {
             was_served_at_once: false,
             traffic: Traffic::default(),
             buffers: Buffers::default(),
-            own_bytes: 0,
-            has_stalled: false,
             description: ClientDescription::default(),
             watched_keys: Vec::new(),
             is_monitor: false,

@@ -27,8 +27,10 @@ pub struct ClientLimits {
     pub output_pause_bytes: usize,
     /// Bytes of unread replies at which a connection is closed.
     pub output_limit_bytes: usize,
-    /// The budget for buffers: the bytes of the input, requests and replies of all connections together.
+    /// The largest budget for buffers, which holds the input, requests and replies of all connections.
     pub buffers_total_bytes: usize,
+    /// The most that [`Self::buffers_per_client_bytes`] may be on this machine.
+    pub headroom_share_bytes: usize,
     /// Work for clients between two turns, in decoded commands. A kilobyte read or written counts
     /// as much as a command, and so does a microsecond of encoding.
     pub work_per_turn: usize,
@@ -73,7 +75,7 @@ impl ClientLimits {
     /// Bytes up to which a connection is read although its requests have to wait, because it
     /// doesn't read its replies.
     pub fn buffers_per_client_bytes(&self) -> usize {
-        self.buffers_total_bytes / 8
+        self.headroom_share_bytes.min(self.buffers_total_bytes / 8)
     }
 }
 
@@ -88,6 +90,7 @@ impl Default for ClientLimits {
             output_pause_bytes: 1 << 20,
             output_limit_bytes: 256 << 20,
             buffers_total_bytes: USUAL_BUDGET_BYTES,
+            headroom_share_bytes: usize::MAX,
             work_per_turn: 8192,
             slow_reader_timeout: Duration::from_secs(60),
             partial_request_timeout: Duration::from_secs(30),

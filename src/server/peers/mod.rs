@@ -399,6 +399,13 @@ impl Peers {
         self.has_remote_peer() && self.access.is_protected()
     }
 
+    /// The size of the frames that aren't sent yet, or have arrived in part.
+    pub fn buffered_bytes(&self) -> usize {
+        let queued_bytes: usize =
+            self.links.borrow().values().map(|link| link.queued_bytes()).sum();
+        queued_bytes + self.partial_frame_bytes.get()
+    }
+
     /// Sets whether a committed entry makes this node a member.
     pub fn set_member(&self, member: bool) {
         self.own.borrow_mut().member = member;

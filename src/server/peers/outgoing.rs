@@ -151,6 +151,11 @@ impl Link {
         }
     }
 
+    /// The size of the frames that aren't sent yet.
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.state.borrow().queued_bytes()
+    }
+
     /// Makes one attempt to connect, unless the link is connected.
     pub(super) fn open(&self) {
         let mut state = self.state.borrow_mut();

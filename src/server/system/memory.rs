@@ -4,13 +4,18 @@ use std::sync::LazyLock;
 
 use super::platform;
 use crate::os;
-use crate::replica::group::capacity::headroom::{self, Headroom};
+use crate::replica::group::capacity::headroom::Headroom;
 
 /// The memory of the machine or, if that is less, of the container, as it was at startup.
 pub fn system_bytes() -> u64 {
     static BYTES: LazyLock<u64> =
         LazyLock::new(|| platform::machine_memory_bytes().min(os::container_memory_bytes()));
     *BYTES
+}
+
+/// The part of that memory which the process doesn't occupy. `None` if the system doesn't tell.
+pub(crate) fn free_bytes() -> Option<u64> {
+    Some(system_bytes().saturating_sub(os::anonymous_bytes()?))
 }
 
 /// The largest data set that a machine can hold: half of its memory, unless `--max-memory-bytes`
@@ -22,13 +27,6 @@ pub fn machine_limit(system_bytes: u64, flag_bytes: Option<u64>) -> u64 {
 /// The memory that the largest data set of this node, of `machine_limit_bytes`, leaves free.
 pub(crate) fn headroom(machine_limit_bytes: u64) -> Headroom {
     Headroom::new(system_bytes(), machine_limit_bytes)
-}
-
-/// Warns if this memory limit leaves too little for the node itself.
-pub(crate) fn check_limit(limit_bytes: u64) {
-    if let Some(warning) = headroom::warning(system_bytes(), limit_bytes) {
-        log::warn!("{warning}");
-    }
 }
 
 #[cfg(test)]

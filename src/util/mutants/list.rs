@@ -344,6 +344,12 @@ mutants_of_replication_and! {
     ReplyPassesPush,
     /// The requests that the I/O threads have read pass those of earlier connections.
     PoolDecodesOutOfOrder,
+    /// A leader evicts keys for the memory that a snapshot or a burst takes for a moment.
+    PassingMemoryEvicts,
+    /// A leader lowers its limit again and again for memory that is never returned.
+    LimitFallsWithoutGrowth,
+    /// Writes that add data go on however little memory is free.
+    WritesIgnoreFreeMemory,
     /// CONFIG SET also stores the settings that it has only read.
     ConfigSetStoresOldSettings,
     /// The router makes an attempt for a waiter whose connection ends.

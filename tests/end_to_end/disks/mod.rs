@@ -4,6 +4,7 @@ mod damage;
 pub mod disasters;
 mod full_disk;
 mod history;
+mod low_memory;
 mod restored_users;
 mod small_machine;
 mod snapshots;

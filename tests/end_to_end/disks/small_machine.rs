@@ -382,7 +382,7 @@ fn under_a_backlog_a_follower_fits_the_least_memory() {
 }
 
 #[test]
-fn the_start_and_the_status_say_that_a_machine_is_too_small_for_its_limit() {
+fn the_start_and_the_status_say_that_a_disk_is_too_small_for_its_limit() {
     if !is_permitted() {
         return;
     }
@@ -396,9 +396,8 @@ fn the_start_and_the_status_say_that_a_machine_is_too_small_for_its_limit() {
 
     let node = &cluster.nodes[0];
     node.wait_log("enlarge the volume, or lower maxmemory");
-    node.wait_log("the memory limit is too high");
-    let status = node.wait_warning("the memory limit is too high");
-    assert_eq!(status.warnings.len(), 1, "the disk is large enough for no data: {status:?}");
+    let status = node.user().status().unwrap();
+    assert_eq!(status.warnings.len(), 0, "the disk is large enough for no data: {status:?}");
 
     // The status goes by the limit in force, and by the actual data.
     let mut client = RespClient::to(&node.address);

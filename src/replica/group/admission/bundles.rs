@@ -15,7 +15,7 @@ use crate::replica::group::group::Group;
 use crate::replica::group::requests::pending::{NotTaken, PendingRequest, StageResult, batch_of};
 use crate::replica::group::requests::ticket::Ticket;
 use crate::replica::group::time::log_clock::Now;
-use crate::request::Batch;
+use crate::request::{Batch, ErrorKind, Reply};
 
 /// With less room for keys, eviction may fail to make room for several small writes at once.
 const LEAST_EVICTABLE_BYTES: u64 = 8 << 20;
@@ -77,9 +77,20 @@ pub(super) fn check_verdict(core: &Core, now: Now, verdict: MemoryDecision) -> S
     match verdict {
         MemoryDecision::Admit | MemoryDecision::WaitForWork => Ok(()),
         MemoryDecision::WaitForMemory if has_memory_for_small_writes(core) => Ok(()),
-        MemoryDecision::WaitForMemory | MemoryDecision::DryRun | MemoryDecision::Refuse => {
-            Err(NotTaken::Split)
-        }
+        MemoryDecision::WaitForMemory
+        | MemoryDecision::WaitForRelief
+        | MemoryDecision::DryRun
+        | MemoryDecision::Refuse => Err(NotTaken::Split),
+    }
+}
+
+/// The reply to a forwarded bundle that would get OOM. Its node then forwards single writes for a while.
+pub(crate) const BUNDLE_TOO_LARGE: &str = "the leader is low on memory, not applied: try again";
+
+/// Replaces OOM in the reply to a forwarded bundle, because some of its writes might pass alone.
+pub(super) fn soften_oom(pending: &PendingRequest, reply: &mut Reply) {
+    if matches!(reply, Reply::Error(ErrorKind::OutOfMemory, _)) && pending.auth.calls.is_bundle() {
+        *reply = Reply::Error(ErrorKind::Busy, BUNDLE_TOO_LARGE.to_owned());
     }
 }
 
@@ -89,8 +100,15 @@ fn has_memory_for_small_writes(core: &Core) -> bool {
     let Core { fsm, config, capacity, .. } = core;
     let can_always_evict = capacity.allows_eviction(fsm)
         && !capacity.limit.eviction.is_volatile()
-        && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= capacity.limit.bytes;
-    can_always_evict || fsm.fits(2 * config.max_pending_bytes as u64, 0, capacity.limit.bytes)
+        && fsm.sessions_bytes() + LEAST_EVICTABLE_BYTES <= capacity.limit_in_force_bytes();
+    if can_always_evict {
+        return true;
+    }
+
+    // A follower doesn't know its leader's limit, which may be lowered once the margin is reached.
+    let room_bytes = 2 * config.max_pending_bytes as u64;
+    capacity.pressure.free_bytes >= capacity.pressure.margin_bytes() + room_bytes
+        && fsm.fits(room_bytes, 0, capacity.limit_in_force_bytes())
 }
 
 /// Whether this shard will serve all slots of a bundle when the next entry is applied.

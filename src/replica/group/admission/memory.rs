@@ -14,6 +14,7 @@
 //! | Behind a write that waits for memory, all writes that add data wait too. | They would take the memory that is freed for it. |
 
 use super::disk::{MAX_ENTRY_BYTES, needs_dry_run};
+use super::pressure;
 use crate::fsm::Growth;
 use crate::fsm::costs::forecast::{Basis, Cost, Reserve};
 use crate::replica::group::capacity::state::has_expired_data;
@@ -24,7 +25,7 @@ use crate::replica::group::time::log_clock::Now;
 
 /// The reason for refusing a write for which there is no memory.
 pub const OUT_OF_MEMORY: &str = "out of memory, not applied: delete keys or raise --max-memory-bytes, \
-    unless cachecli status names a volume as the limit";
+    unless cachecli status names a lower limit";
 
 /// The leader's decision on a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +34,8 @@ pub enum MemoryDecision {
     Admit,
     /// It waits until the backlog is smaller, or until a snapshot has freed memory.
     WaitForWork,
+    /// It fits, but waits because the process leaves very little memory free.
+    WaitForRelief,
     /// It waits until memory is freed, or until the pending writes have shown their true size.
     WaitForMemory,
     /// Its bounds don't fit into memory, the disk or the limits, but it may fit. It needs a dry run first.
@@ -74,7 +77,14 @@ fn is_log_full_for(config: &Config, proposals: &Proposals, cost: Cost) -> bool {
 /// `basis` says what the estimate of its growth was derived from, and so whether a dry run
 /// ([`MemoryDecision::DryRun`]) could improve it. `reserve` says how far above the limit the write
 /// may go.
-pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> MemoryDecision {
+pub fn check_memory(core: &Core, cost: Cost) -> MemoryDecision {
+    match check_limit(core, cost) {
+        MemoryDecision::Admit if pressure::holds_write(core, cost) => MemoryDecision::WaitForRelief,
+        verdict => verdict,
+    }
+}
+
+fn check_limit(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> MemoryDecision {
     let Growth { likely_bytes, max_bytes } = growth;
     if max_bytes == 0 {
         return MemoryDecision::Admit;
@@ -84,7 +94,7 @@ pub fn check_memory(core: &Core, Cost { growth, basis, reserve, .. }: Cost) -> M
         return MemoryDecision::WaitForMemory;
     }
 
-    let limit_bytes = core.capacity.limit.bytes;
+    let limit_bytes = core.capacity.limit_in_force_bytes();
     let used_bytes = core.fsm.used_bytes();
     let pending = core.capacity.backlog.growth();
     let worst_total_bytes = used_bytes + pending.max_bytes + max_bytes;

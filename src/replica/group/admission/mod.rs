@@ -17,6 +17,7 @@
 //! | `prepare` | admits a write by its estimate, or after its scripts or its dry run |
 //! | `estimate`, `transactions` | the cost of a write, and whether a transaction may exceed a limit |
 //! | `memory` | compares a cost with the memory and the backlog |
+//! | `pressure` | lets a write wait while the process leaves very little memory free |
 //! | `victims` | evicts keys when the memory doesn't suffice |
 //! | `disk` | lets a write wait for disk space, or refuses it |
 //! | `own_removals` | lets a write wait for the memory that its own pipeline frees |
@@ -24,13 +25,14 @@
 
 mod administration;
 mod arrival;
-mod bundles;
+pub(super) mod bundles;
 pub(super) mod disk;
 mod estimate;
 pub(super) mod memory;
 pub(crate) mod offer;
 mod own_removals;
 mod prepare;
+mod pressure;
 mod propose;
 pub(crate) mod route;
 mod script_bundles;

@@ -1,5 +1,6 @@
 //! The one question that the router asks about a request: can it proceed now, and where?
 
+use super::bundles;
 use super::own_removals::put_off_oom;
 use super::prepare::Admission;
 use super::route::Position;
@@ -92,11 +93,13 @@ impl Group {
         pending: &mut PendingRequest,
         position: &Position,
     ) -> StageResult<Admission> {
-        let admission = self.prepare(now, pending, position);
+        let mut admission = self.prepare(now, pending, position);
+
         // Instead of getting OOM, the write waits if an earlier write of its connection may be about to
         // free memory.
-        if let Err(NotTaken::Answered(reply)) = &admission {
+        if let Err(NotTaken::Answered(reply)) = &mut admission {
             put_off_oom(pending, position, reply)?;
+            bundles::soften_oom(pending, reply);
         }
         admission
     }

@@ -144,9 +144,14 @@ impl Group {
             await_own_removals(pending, position)?;
         }
 
+        // Only its run shows whether a script adds data, and so has to wait for free memory.
         let core = &mut self.core;
-        if !is_full || argument_bytes(batch_in(pending)) > 0 {
-            enforce(core, now, pending, verdict, cost)?;
+        let awaits_relief = verdict == MemoryDecision::WaitForRelief;
+        if !awaits_relief && (!is_full || argument_bytes(batch_in(pending)) > 0) {
+            let enforced = enforce(core, now, pending, verdict, cost);
+            // A retry must not take this cost for that of the script.
+            pending.cost = None;
+            enforced?;
         }
 
         let room = if is_full { Room::NoMemory } else { Room::Enough };
@@ -382,6 +387,10 @@ fn reason_to_wait(capacity: &mut Capacity, verdict: MemoryDecision, cost: Cost) 
     match verdict {
         MemoryDecision::WaitForWork => {
             backlog.is_long_write_waiting |= backlog.is_long(cost.work_bytes);
+            Some(Wait::Backlog)
+        }
+        MemoryDecision::WaitForRelief => {
+            capacity.pressure.has_writes = true;
             Some(Wait::Backlog)
         }
         MemoryDecision::WaitForMemory => {

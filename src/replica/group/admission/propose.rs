@@ -3,6 +3,7 @@
 use super::disk::{adds_data, check_disks, explain};
 use super::own_removals::may_remove;
 use super::prepare::Admission;
+use super::pressure;
 use super::transactions::MAX_IMPLIED_ANSWER_BYTES;
 use super::victims;
 use crate::acl::{AuthContext, Calls};
@@ -197,6 +198,7 @@ impl Group {
         }
         core.proposals.last_write = entry;
         core.capacity.backlog.add(entry.index, now.time, cost);
+        core.capacity.pressure.has_writes |= pressure::adds_data(cost);
 
         let entry_bytes = command.len() + omitted_reply.as_deref().map_or(0, Reply::size_bytes);
         let write = PendingWrite { ticket, entry_bytes, reader, omitted_reply };

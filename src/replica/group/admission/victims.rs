@@ -27,7 +27,7 @@ fn may_choose(core: &Core) -> bool {
     // Ticks are about to free the memory of the expired keys, so live ones need not go for it.
     let awaits_expiry = has_expired_data(&core.fsm);
     // Sessions can't be evicted. If they fill the memory alone, it helps nothing to evict keys.
-    let may_fit = core.fsm.sessions_bytes() < core.capacity.limit.bytes;
+    let may_fit = core.fsm.sessions_bytes() < core.capacity.limit_in_force_bytes();
 
     is_current
         && can_propose

@@ -267,7 +267,7 @@ impl Group {
         let growth_bytes = if batch.has_script() { 0 } else { growth_bytes(batch) };
         let has_memory = growth_bytes == 0
             || core.capacity.can_evict(&core.fsm, core.applied)
-            || core.fsm.fits(growth_bytes, 0, core.capacity.limit.bytes);
+            || core.fsm.fits(growth_bytes, 0, core.capacity.limit_in_force_bytes());
         let is_allowed = pending.auth.check(core.users(), &pending.request).is_ok();
         if !has_memory || !is_allowed || batch.format() > core.fsm.format() {
             return None;

@@ -2,25 +2,17 @@
 //!
 //! With the default limit, that is half of the machine, and from 1 GiB on the defaults of all buffers
 //! fit into it. But a cache often gets most of a small container. So each use of memory besides the data
-//! set gets at most a share of the headroom. A single entry may still exceed any of these sizes.
+//! set gets at most a share of the headroom. A single entry may still exceed any of these sizes. The
+//! buffers of clients go by the measured memory instead.
 
 use crate::replica::group::config::Config;
-use crate::request::SMALLEST_MEMORY_BYTES;
-use crate::request::warnings::{self, Warning};
 use crate::{lua, raft};
-
-/// The memory of a node without data: its code, its threads, and its smallest buffers.
-const BASE_BYTES: u64 = 24 << 20;
-
-/// A node needs at least its data set divided by this besides, for the gaps between its items.
-const GAPS_DIVISOR: u64 = 8;
 
 /// A smaller headroom counts as this. Smaller buffers would cost speed, and save nearly nothing.
 const SMALLEST_BYTES: u64 = 16 << 20;
 
-/// The budget for buffers is never less, so that the largest reply of a script fits. No estimate
-/// foresees its size.
-const SMALLEST_BUDGET_BYTES: usize = 32 << 20;
+/// A share for requests is never less than this.
+const SMALLEST_REQUEST_SHARE_BYTES: usize = 4 << 20;
 
 /// See the [module](self).
 #[derive(Debug, Clone, Copy)]
@@ -43,9 +35,13 @@ impl Headroom {
         config.backlog_bytes = self.share(config.backlog_bytes, 8);
     }
 
-    /// The budget for the buffers of clients, whose `usual` size needs a headroom of twice as much.
-    pub fn budget_bytes(self, usual: usize) -> usize {
-        self.share(usual, 2).max(SMALLEST_BUDGET_BYTES.min(usual))
+    pub fn bytes(self) -> u64 {
+        self.0
+    }
+
+    /// The most memory for a leader's pending writes, and for the waiting requests of one client.
+    pub fn share_for_requests(self) -> usize {
+        self.share(usize::MAX, 16).max(SMALLEST_REQUEST_SHARE_BYTES)
     }
 
     /// Limits the memory of a script, the entries that a leader hasn't applied, and the memory of a
@@ -54,7 +50,7 @@ impl Headroom {
         config.script_memory_bytes =
             self.share(lua::MOST_MEMORY_BYTES, 4).max(lua::LEAST_MEMORY_BYTES);
         config.max_backlog_bytes = self.share(config.max_backlog_bytes, 8);
-        config.max_pending_bytes = self.budget_bytes(8 * config.max_pending_bytes) / 8;
+        config.max_pending_bytes = config.max_pending_bytes.min(self.share_for_requests());
         config.copy_on_write_bytes = config.copy_on_write_bytes.min(self.0 / 8);
 
         // A piece has about 1 MiB, and a second one keeps the disk busy.
@@ -67,22 +63,6 @@ impl Headroom {
 /// than half of the memory that it leaves free.
 pub fn is_tight(system_bytes: u64, data_bytes: u64) -> bool {
     data_bytes / 3 > system_bytes.saturating_sub(data_bytes) / 2
-}
-
-/// Warns if a node whose data set has reached its limit wouldn't fit on its machine.
-pub(crate) fn warning(system_bytes: u64, limit_bytes: u64) -> Option<Warning> {
-    let needed_bytes = limit_bytes.saturating_add(limit_bytes / GAPS_DIVISOR + BASE_BYTES);
-    if needed_bytes <= system_bytes {
-        return None;
-    }
-
-    let fitting_bytes = system_bytes.saturating_sub(BASE_BYTES) / (GAPS_DIVISOR + 1) * GAPS_DIVISOR;
-    let advice = if fitting_bytes >= SMALLEST_MEMORY_BYTES {
-        format!(", or lower maxmemory to {fitting_bytes} bytes")
-    } else {
-        String::new()
-    };
-    Some(warnings::memory_limit_too_high(limit_bytes, needed_bytes, system_bytes, advice))
 }
 
 #[cfg(test)]
@@ -138,13 +118,11 @@ mod tests {
     }
 
     #[test]
-    fn clients_get_half_of_the_headroom_and_pending_writes_an_eighth_of_that() {
-        for (headroom_mib, budget_mib) in [(16, 32), (128, 64), (1024, 512), (4096, 512)] {
-            let headroom = Headroom(headroom_mib * MIB);
+    fn pending_writes_get_a_sixteenth_of_the_headroom_within_their_range() {
+        for (headroom_mib, pending_mib) in [(16, 4), (128, 8), (1024, 64), (4096, 64)] {
             let mut group = Config::new("a", MIB);
-            headroom.fit_group(&mut group);
-            let sizes = [headroom.budget_bytes(512 << 20), 8 * group.max_pending_bytes];
-            assert_eq!(sizes, [budget_mib << 20; 2]);
+            Headroom(headroom_mib * MIB).fit_group(&mut group);
+            assert_eq!(group.max_pending_bytes >> 20, pending_mib);
         }
     }
 
@@ -152,20 +130,5 @@ mod tests {
     fn the_default_limit_is_never_tight() {
         assert!(!is_tight(256 * MIB, 128 * MIB));
         assert!(is_tight(256 * MIB, 200 * MIB));
-    }
-
-    #[test]
-    fn the_warning_names_a_limit_that_causes_none() {
-        assert!(warning(256 * MIB, 200 * MIB).is_none());
-
-        let text = String::from(warning(128 * MIB, 100 * MIB).unwrap());
-        let advised = text.split(' ').filter_map(|word| word.parse().ok()).next_back().unwrap();
-        assert!(advised > 90 * MIB && warning(128 * MIB, advised).is_none(), "{text}");
-    }
-
-    #[test]
-    fn a_machine_on_which_no_limit_fits_is_only_told_to_get_more_memory() {
-        let text = String::from(warning(20 * MIB, 10 * MIB).unwrap());
-        assert!(text.ends_with("give it more memory"), "{text}");
     }
 }

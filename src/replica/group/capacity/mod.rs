@@ -8,7 +8,8 @@
 //! | `state` | the memory limit, and the parts below |
 //! | `backlog` | the growth and the work of the entries that the leader hasn't applied |
 //! | `copy_on_write` | the memory that a snapshot may take, and how writes slow down beyond it |
-//! | `headroom` | how buffers follow the memory that the limit leaves free |
+//! | `headroom` | the shares of the memory that the limit leaves free |
+//! | `pressure` | how a leader lowers its limit when its process leaves little memory free |
 //! | `hard_limit` | how far each kind of write may take the data set beyond its limit |
 //! | [`eviction`], [`key_usage`] | which keys are evicted; how much each is used |
 //! | `reuse` | how the LFU policies learn to rank keys |
@@ -22,6 +23,7 @@ pub mod eviction;
 pub(super) mod hard_limit;
 pub(crate) mod headroom;
 pub mod key_usage;
+pub(crate) mod pressure;
 mod read_reports;
 mod reuse;
 pub(super) mod settings;

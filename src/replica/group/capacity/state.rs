@@ -4,16 +4,21 @@ use super::backlog::Backlog;
 use super::copy_on_write::CopyOnWriteBudget;
 use super::eviction::Evictions;
 use super::hard_limit::HardLimit;
+use super::pressure::Pressure;
 use crate::fsm::Fsm;
 use crate::raft::{EntryId, Index};
 use crate::replica::group::config::Config;
+use crate::request::warnings::{self, Warning};
 use crate::request::{EvictionPolicy, MemoryLimit};
 use crate::types::hidden::import::Mode;
 
 /// The room for writes. See the [module](super).
 pub struct Capacity {
-    /// The memory limit and the policy that are in force.
+    /// The memory limit and the policy of the settings. The pressure may lower that limit.
     pub limit: MemoryLimit,
+    pub pressure: Pressure,
+    /// Whether the last turn has left memory to be freed or compacted.
+    pub has_garbage: bool,
     /// The default limit, as long as `limit` may still grow beyond it with the data.
     pub default_limit_bytes: Option<u64>,
     pub backlog: Backlog,
@@ -30,6 +35,8 @@ impl Capacity {
     pub fn new(config: &Config, seed: u64) -> Self {
         Self {
             limit: config.memory,
+            pressure: Pressure::new(config.system_bytes),
+            has_garbage: false,
             default_limit_bytes: config.default_memory_bytes,
             backlog: Backlog::new(config),
             hard_limit: HardLimit::new(config.memory_reserve_bytes),
@@ -59,10 +66,30 @@ impl Capacity {
         }
 
         self.backlog.release(applied);
-        self.hard_limit.follow(self.limit.bytes, used_bytes, fsm.sessions_bytes());
-        if used_bytes <= self.limit.bytes && self.backlog.wanted_bytes.is_none() {
+        let limit_bytes = self.limit_in_force_bytes();
+        self.hard_limit.follow(limit_bytes, used_bytes, fsm.sessions_bytes());
+        if used_bytes <= limit_bytes && self.backlog.wanted_bytes.is_none() {
             self.evictions.forget_spared();
         }
+    }
+
+    /// The limit at which keys are evicted, or writes refused.
+    #[inline]
+    pub fn limit_in_force_bytes(&self) -> u64 {
+        self.limit.bytes.min(self.pressure.limit_bytes)
+    }
+
+    /// Warns if memory is short, and names the limit if it is lowered for that.
+    pub fn pressure_warning(&self) -> Option<Warning> {
+        let limit_bytes = self.limit_in_force_bytes();
+        let effect = if limit_bytes < self.limit.bytes {
+            format!(", so it has lowered its limit to {limit_bytes} bytes")
+        } else if self.pressure.stays_low() {
+            String::new()
+        } else {
+            return None;
+        };
+        Some(warnings::low_memory(self.pressure.margin_bytes(), effect))
     }
 
     /// The memory of the data set once the pending writes are applied.
@@ -97,13 +124,13 @@ impl Capacity {
     pub fn fits(&self, fsm: &Fsm, growth_bytes: u64) -> bool {
         let added_bytes = growth_bytes.saturating_add(self.backlog.wanted_bytes.unwrap_or(0));
         let used_bytes = fsm.used_bytes_without(self.evictions.victims);
-        growth_bytes == 0 || used_bytes.saturating_add(added_bytes) <= self.limit.bytes
+        growth_bytes == 0 || used_bytes.saturating_add(added_bytes) <= self.limit_in_force_bytes()
     }
 
     /// By how much the data set would exceed its limit after the write that waits, if any.
     pub fn lacking_bytes(&self, fsm: &Fsm) -> u64 {
         let wanted_bytes = self.backlog.wanted_bytes.unwrap_or(0);
-        fsm.used_bytes().saturating_add(wanted_bytes).saturating_sub(self.limit.bytes)
+        fsm.used_bytes().saturating_add(wanted_bytes).saturating_sub(self.limit_in_force_bytes())
     }
 
     /// Whether the data set is at its limit, or would be after the write that waits.

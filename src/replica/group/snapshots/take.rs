@@ -445,7 +445,9 @@ impl OwnSnapshots {
     fn is_too_costly(&mut self, core: &Core, now: Time) -> bool {
         let Some(own) = &mut self.current else { return false };
         let usage = core.capacity.copy_on_write.usage(&core.fsm);
-        if usage < BudgetUsage::QuarterBeyond && !core.holds_entries() {
+        let pressure = &core.capacity.pressure;
+        let holds_writes = core.leads && pressure.is_critical() && pressure.has_writes;
+        if usage < BudgetUsage::QuarterBeyond && !core.holds_entries() && !holds_writes {
             own.stops_writes_since = None;
             return false;
         }
@@ -466,6 +468,10 @@ impl OwnSnapshots {
         log::warn!("{} gives up a snapshot, because {reason}: it tries again", core.config.name);
         self.abandon(core);
         self.rest_until = now + RETRY_DELAY;
+    }
+
+    pub fn has_pieces_in_flight(&self) -> bool {
+        self.pieces_in_flight > 0
     }
 
     pub fn is_taking(&self, last: EntryId) -> bool {

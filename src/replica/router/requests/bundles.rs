@@ -11,7 +11,7 @@
 //!
 //! | rule | reason |
 //! |---|---|
-//! | This node leads. Or there are 128 MiB of room below the memory limit, or a policy that evicts any key and a limit of at least 8 MiB. | Only the node that has made a bundle can split it when it doesn't fit. |
+//! | This node leads. Or there are 128 MiB of room below the memory limit and above the margin, or a policy that evicts any key and a limit of at least 8 MiB. | Only the node that has made a bundle can split it when it doesn't fit. |
 //! | With shards, this node leads, and no slot is moving. | A slot that begins to move would refuse the commands on other slots. |
 //! | No command has an absolute expiry time, or returns or tests a version. | The leader may refuse that time, and all keys of an entry get one version. |
 //! | No command returns elements, or trims without a limit. | The commands of an entry share its limits on work and replies. |
@@ -24,14 +24,16 @@
 //! bundle is in flight, all commands of that bundle are refused.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 use std::vec::Drain;
 
 use smallvec::SmallVec;
 
 use super::replies::Clients;
 use crate::acl::{AuthContext, Calls};
+use crate::raft::Time;
 use crate::replica::group::requests::pending::{PendingRequest, batch_of};
-use crate::replica::group::{Group, Input, Now, RequestSource, Ticket};
+use crate::replica::group::{BUNDLE_TOO_LARGE, Group, Input, Now, RequestSource, Ticket};
 use crate::request::shards::moved::Moved;
 use crate::request::shards::slot_of;
 use crate::request::{Batch, Call, Category, Command, Condition, Declaration, Key, Reply, Request};
@@ -47,9 +49,16 @@ const MAX_COMMAND_BYTES: usize = 2200;
 /// The largest size of all its commands. In a burst, a larger request would wait longer for memory.
 const MAX_BUNDLE_BYTES: usize = 62 << 10;
 
+/// For how long a node forwards no bundle, after its leader had no memory for one.
+const PAUSE: Duration = Duration::from_secs(60);
+
 /// The bundles without a reply, by the ticket of the first command.
 #[derive(Debug, Default)]
-pub struct Bundles(BTreeMap<Ticket, Bundle>);
+pub struct Bundles {
+    open: BTreeMap<Ticket, Bundle>,
+    /// The time before which no bundle is forwarded.
+    paused_until: Time,
+}
 
 #[derive(Debug)]
 struct Bundle {
@@ -69,6 +78,9 @@ impl Bundles {
         first: &mut Input,
         rest: &mut Drain<Input>,
     ) {
+        if now.time < self.paused_until && !group.may_append_bundle() {
+            return;
+        }
         let count = count_sharing(group, now, clients, first, rest.as_slice());
         let Input::Request { ticket, request: Request::Run { batch, .. }, auth } = first else {
             return;
@@ -95,18 +107,18 @@ impl Bundles {
         if clients.cluster_clients.has(ticket.connection) {
             slots.extend(batch.commands.iter().map(slot_of_write));
         }
-        self.0.insert(*ticket, Bundle { count: count as u64, slots });
+        self.open.insert(*ticket, Bundle { count: count as u64, slots });
     }
 
     /// Whether a request is one of these bundles.
     #[inline]
     pub fn has(&self, pending: &PendingRequest) -> bool {
-        matches!(pending.auth.calls, Calls::Many(_)) && self.0.contains_key(&pending.ticket)
+        matches!(pending.auth.calls, Calls::Many(_)) && self.open.contains_key(&pending.ticket)
     }
 
     /// Turns a bundle that has had no effect into the writes of which it was made.
     pub fn split(&mut self, bundle: PendingRequest) -> Vec<PendingRequest> {
-        self.0.remove(&bundle.ticket);
+        self.open.remove(&bundle.ticket);
         let Request::Run { batch, consistency, .. } = bundle.request else {
             unreachable!("a bundle is a batch")
         };
@@ -130,16 +142,20 @@ impl Bundles {
     }
 
     /// Replaces the reply to each bundle with the replies to its commands.
-    pub fn split_replies(&mut self, replies: &mut Vec<(Ticket, Reply)>) {
-        if self.0.is_empty() {
+    pub fn split_replies(&mut self, now: Time, replies: &mut Vec<(Ticket, Reply)>) {
+        if self.open.is_empty() {
             return;
         }
 
         for (first, reply) in std::mem::take(replies) {
-            let Some(Bundle { count, slots }) = self.0.remove(&first) else {
+            let Some(Bundle { count, slots }) = self.open.remove(&first) else {
                 replies.push((first, reply));
                 continue;
             };
+
+            if matches!(&reply, Reply::Error(_, text) if text == BUNDLE_TOO_LARGE) {
+                self.paused_until = now + PAUSE;
+            }
 
             let tickets =
                 (0..count).map(|offset| Ticket { number: first.number + offset, ..first });
@@ -161,7 +177,7 @@ impl Bundles {
     /// Forgets the bundles of a connection that has ended.
     pub fn close(&mut self, connection: u64) {
         let all = Ticket { connection, number: 0 }..=Ticket { connection, number: u64::MAX };
-        self.0.extract_if(all, |_, _| true).for_each(drop);
+        self.open.extract_if(all, |_, _| true).for_each(drop);
     }
 }
 

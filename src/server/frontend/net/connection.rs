@@ -350,8 +350,9 @@ impl Connection {
     /// behind it, and an element would be popped for nobody. Such input may stay for ever, so it leaves
     /// half of the budget to others.
     fn looks_for_hang_up(&self, cx: &ConnectionContext) -> bool {
-        let budget = &cx.common.buffers;
-        let has_room = || self.pipeline.is_closing || budget.free_bytes() > budget.total_bytes / 2;
+        let has_room = || {
+            self.pipeline.is_closing || !self.takes_budget() || cx.common.buffers.spare_bytes() > 0
+        };
         self.pipeline.is_blocked() && has_room()
     }
 

@@ -164,6 +164,17 @@ fn clients_get_a_second_to_take_the_replies_that_exceed_the_budget() {
 }
 
 #[test]
+fn a_client_gets_a_second_to_take_a_reply_that_exceeds_the_free_memory_by_itself() {
+    let mut server =
+        Server::with(ClientLimits { buffers_total_bytes: 8 << 20, ..Default::default() });
+    server.set("large", 18 << 20);
+    let client = server.connect("GET large\n");
+    server.settle();
+    assert!(server.frontend.common.buffers.excess_bytes() > 9 << 20);
+    assert!(server.read_all(&client).len() > 18 << 20);
+}
+
+#[test]
 fn the_client_with_the_largest_buffers_is_closed_if_the_buffers_stay_used_up_or_grow() {
     let (mut server, greedy, modest) = overflowing(3);
     server.wait(OVERFLOW_TIMEOUT / 2);

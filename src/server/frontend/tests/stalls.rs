@@ -137,3 +137,98 @@ fn a_raised_limit_for_subscribers_takes_effect_up_to_the_budget() {
         server.assert_all_closed();
     }
 }
+
+/// Connects clients that have sent all of a request but its last bytes, as far as the node reads.
+fn begin_uploads(server: &mut Server, count: usize, request: &str) -> Vec<End> {
+    let clients = Vec::from_iter((0..count).map(|_| server.connect_resp()));
+    for client in &clients {
+        client.write(&request[..request.len() - 10]);
+        server.settle();
+    }
+    clients
+}
+
+fn set_of(bytes: usize) -> String {
+    format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${bytes}\r\n{}\r\n", "x".repeat(bytes))
+}
+
+fn mset_of(pairs: usize) -> String {
+    let pair = format!("$1\r\nk\r\n$1000\r\n{}\r\n", "x".repeat(1000));
+    format!("*{}\r\n$4\r\nMSET\r\n{}", 2 * pairs + 1, pair.repeat(pairs))
+}
+
+#[test]
+fn a_budget_that_shrinks_closes_no_client_until_replies_exceed_the_free_memory() {
+    let mut server = with_budget(64);
+    server.set("a", 6 << 20);
+    let reader = ask_without_reading(&mut server, "a");
+    let writers = begin_uploads(&mut server, 5, &set_of(4 << 20));
+
+    server.frontend.common.buffers.follow_free_memory(7 << 20);
+    assert!(server.frontend.common.buffers.total_bytes < 9 << 20);
+    wait_seconds(&mut server, 3);
+    assert!(!reader.is_closed() && !writers.iter().any(End::is_closed));
+
+    server.frontend.common.buffers.follow_free_memory(1 << 20);
+    wait_seconds(&mut server, 2);
+    assert!(reader.is_closed() && !writers.iter().any(End::is_closed));
+}
+
+#[test]
+fn filling_a_claim_does_not_shrink_the_budget() {
+    let mut server = with_budget(64);
+    let writer = server.connect_resp();
+    let request = set_of(4 << 20);
+    let mut free_bytes = 40 << 20;
+    for piece in request.as_bytes().chunks(1 << 20).take(4) {
+        writer.write(piece);
+        server.settle();
+        free_bytes -= piece.len() as u64;
+        server.frontend.common.buffers.follow_free_memory(free_bytes);
+        assert_eq!(server.frontend.common.buffers.total_bytes, 10 << 20);
+    }
+}
+
+#[test]
+fn a_blocked_client_may_send_a_ping_while_others_hold_most_of_the_budget() {
+    let mut server = with_budget(8);
+    let worker = server.connect_resp();
+    worker.write("BLPOP jobs 0\r\n");
+    server.poll();
+    let blocked = server.take_requests();
+    let _writers = begin_uploads(&mut server, 6, &set_of(1 << 20));
+    assert!(server.frontend.common.buffers.free_bytes() < 4 << 20);
+
+    worker.write("PING\r\n");
+    wait_seconds(&mut server, 3);
+    server.reply_to(blocked);
+    assert!(server.read_all(&worker).ends_with("+PONG\r\n"));
+    assert!(!worker.is_closed());
+}
+
+#[test]
+fn uploads_of_unknown_size_leave_half_of_the_budget_to_others() {
+    let mut server = with_budget(8);
+    let writers = begin_uploads(&mut server, 12, &mset_of(3000));
+    let free_bytes = server.frontend.common.buffers.free_bytes();
+    assert!((3 << 20..5 << 20).contains(&free_bytes), "{free_bytes}");
+
+    writers.iter().for_each(|writer| writer.write("xxxxxxxx\r\n"));
+    server.settle();
+    assert!(writers.iter().all(|writer| writer.read() == "+OK\r\n"));
+}
+
+#[test]
+fn the_options_behind_a_large_value_need_no_second_claim() {
+    let mut server = with_budget(8);
+    let request = set_of(1 << 20).replacen("*3", "*5", 1);
+    let writers = begin_uploads(&mut server, 6, &request);
+    assert!(server.frontend.common.buffers.free_bytes() < 4 << 20);
+
+    for piece in ["xxxxxxxx\r\n", "$2\r\nE", "X\r\n$2\r\n1"] {
+        writers.iter().for_each(|writer| writer.write(piece));
+        server.settle();
+        let budget = &server.frontend.common.buffers;
+        assert!(budget.waitlist.is_empty() && budget.waitlist.exempt.is_none());
+    }
+}

@@ -73,6 +73,15 @@ impl Connection {
         self.own_bytes() + self.pipeline.output.whole_shared_bytes()
     }
 
+    /// Its part in the sums of all connections.
+    pub fn usage(&self) -> BufferUsage {
+        self.memory.usage
+    }
+
+    pub fn has_stalled(&self) -> bool {
+        self.memory.has_stalled
+    }
+
     /// Whether the connection holds more than it always may.
     #[inline]
     pub(super) fn takes_budget(&self) -> bool {
@@ -102,6 +111,24 @@ impl Connection {
         announced_bytes.max(self.pipeline.input.len() + more_bytes)
     }
 
+    /// The size of a claim for that input. The options behind a large value need no second claim.
+    fn input_claim_bytes(&self, more_bytes: usize, cx: &ConnectionContext) -> usize {
+        let wanted_bytes = self.wanted_input_bytes(more_bytes, cx);
+        let is_large_value = wanted_bytes > self.pipeline.input.len() + BUFFER_BYTES;
+        if is_large_value { wanted_bytes + BUFFER_BYTES } else { wanted_bytes }
+    }
+
+    /// The free bytes that the connection needs in order to claim this much more input. A large request
+    /// that claims again has no known end, so it leaves half of the budget to others.
+    fn needed_for_input(&self, bytes: usize, cx: &ConnectionContext) -> usize {
+        let needed_bytes = self.needed_for(bytes);
+        let packed_bytes = self.pipeline.buffered_bytes() - self.pipeline.waiting_bytes();
+        if needed_bytes == 0 || self.memory.input_claim_bytes + packed_bytes <= ALWAYS_BYTES {
+            return needed_bytes;
+        }
+        needed_bytes.max(cx.common.buffers.total_bytes / 2 + bytes)
+    }
+
     /// Claims the memory for the rest of the request that is arriving. Returns the number of bytes
     /// that the next read may take, or `None` if the input has to wait in the socket.
     #[inline]
@@ -114,10 +141,10 @@ impl Connection {
 
         let input_bytes = self.pipeline.input.len();
         let present_bytes = self.memory.input_claim_bytes.max(input_bytes);
-        let wanted_bytes = self.wanted_input_bytes(1, cx);
-        if wanted_bytes > present_bytes {
-            let fits =
-                self.needed_for(wanted_bytes - present_bytes) <= cx.common.buffers.free_bytes();
+        if self.wanted_input_bytes(1, cx) > present_bytes {
+            let wanted_bytes = self.input_claim_bytes(1, cx);
+            let needed_bytes = self.needed_for_input(wanted_bytes - present_bytes, cx);
+            let fits = needed_bytes <= cx.common.buffers.free_bytes();
             if !fits && !self.is_exempt_for_input() {
                 self.memory.awaits_input = true;
                 self.memory.unread_since.get_or_insert(cx.now);
@@ -129,7 +156,7 @@ impl Connection {
 
         let missing_bytes = self.memory.input_claim_bytes - input_bytes;
         let spare_bytes = self.pipeline.room_bytes.saturating_sub(self.memory.usage.counted_bytes);
-        Some(BUFFER_BYTES.max(missing_bytes + spare_bytes))
+        Some(BUFFER_BYTES.max(missing_bytes + spare_bytes.min(cx.common.buffers.spare_bytes())))
     }
 
     fn is_exempt_for_input(&self) -> bool {
@@ -192,7 +219,7 @@ impl Connection {
             return self.grant_reply(cx);
         }
         self.memory.awaits_input = false;
-        self.memory.input_claim_bytes = self.wanted_input_bytes(BUFFER_BYTES, cx);
+        self.memory.input_claim_bytes = self.input_claim_bytes(BUFFER_BYTES, cx);
         if let Some(exemption) = self.memory.exemption.as_mut().filter(|_| is_exempt) {
             exemption.request = self.pipeline.arriving_request();
         }
@@ -263,18 +290,19 @@ impl Connection {
         // Its replies may have left it with so little that it needs no part of the budget.
         let least_bytes = self.wanted_input_bytes(1, cx).saturating_sub(present_bytes);
         self.memory.awaits_input &= !self.pipeline.is_closing && self.needed_for(least_bytes) > 0;
-        let wanted_bytes = match self.memory.wanted_reply {
-            Some(claim) => Some(claim.bytes),
+        let needed_bytes = match self.memory.wanted_reply {
+            Some(claim) => Some(self.needed_for(claim.bytes)),
             None if self.memory.awaits_input => {
-                Some(self.wanted_input_bytes(BUFFER_BYTES, cx).saturating_sub(present_bytes))
+                let bytes = self.input_claim_bytes(BUFFER_BYTES, cx).saturating_sub(present_bytes);
+                Some(self.needed_for_input(bytes, cx))
             }
             None => None,
         };
 
-        self.memory.is_in_waitlist = wanted_bytes.is_some();
+        self.memory.is_in_waitlist = needed_bytes.is_some();
         let waitlist = &mut cx.common.buffers.waitlist;
-        match wanted_bytes {
-            Some(bytes) => waitlist.wait(cx.id, self.needed_for(bytes), cx.now),
+        match needed_bytes {
+            Some(bytes) => waitlist.wait(cx.id, bytes, cx.now),
             None => waitlist.leave(cx.id),
         }
     }
@@ -309,7 +337,6 @@ impl Connection {
             return;
         }
         self.memory.has_stalled = has_stalled;
-        cx.client().has_stalled = has_stalled;
 
         match has_stalled {
             true => cx.common.buffers.stalled_clients += 1,
@@ -336,7 +363,8 @@ impl Connection {
         let buffered_bytes =
             self.memory.buffered_bytes - pipeline.unsent_bytes() + pipeline.own_unsent_bytes();
         let counted_bytes = self.own_bytes().saturating_sub(ALWAYS_BYTES);
-        self.set_usage(BufferUsage { buffered_bytes, counted_bytes }, cx);
+        let unsent_bytes = pipeline.own_unsent_bytes().min(counted_bytes);
+        self.set_usage(BufferUsage { buffered_bytes, counted_bytes, unsent_bytes }, cx);
 
         if let Some(exemption) = self.memory.exemption {
             let exempt_bytes = exemption.bytes.min(self.held_bytes()).saturating_sub(ALWAYS_BYTES);
@@ -349,7 +377,6 @@ impl Connection {
         if usage != self.memory.usage {
             cx.common.buffers.own_usage.remove(self.memory.usage);
             cx.common.buffers.own_usage.add(usage);
-            cx.client().own_bytes = usage.counted_bytes;
             self.memory.usage = usage;
         }
     }

@@ -108,7 +108,7 @@ impl Connection {
 
         // The checks for a stall repeat this test for a client with large buffers.
         let is_memory_needed = self.takes_budget()
-            && cx.common.buffers.usage().counted_bytes > limits.buffers_total_bytes / 4;
+            && cx.common.buffers.usage().counted_bytes > 2 * limits.buffers_per_client_bytes();
         let by_setting = has_idle_timeout(cx).then(|| silent_since + limits.idle_timeout);
         earlier(by_limits.filter(|_| is_memory_needed), by_setting)
     }

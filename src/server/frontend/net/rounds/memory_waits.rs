@@ -5,11 +5,12 @@ use std::collections::BinaryHeap;
 use std::time::{Duration, Instant};
 
 use super::Connections;
+use crate::server::frontend::buffers::BufferUsage;
 use crate::server::frontend::common::Common;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::net::connection::STALL_TIME;
 
-/// For how long the buffers may exceed the budget, so that clients can take their replies.
+/// For how long unsent replies may exceed the free memory, so that clients can take them.
 pub const OVERFLOW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A connection that may be closed for its memory. The greatest one is closed first.
@@ -48,7 +49,8 @@ impl Connections {
                 return;
             }
 
-            let holder = holders.get_or_insert_with(|| holders_of_memory(cx.common)).pop();
+            let rank = || self.holders_of_memory(cx.common, |usage| usage.counted_bytes);
+            let holder = holders.get_or_insert_with(rank).pop();
             let Some(Holder { id, has_stalled: true, .. }) = holder else { return };
             self.evict(
                 id,
@@ -58,8 +60,8 @@ impl Connections {
         }
     }
 
-    /// Closes clients while the buffers exceed the budget, the stalled ones first. The others are spared
-    /// for [`OVERFLOW_TIMEOUT`], while the excess is at most the share of one client.
+    /// Closes clients while unsent replies exceed the free memory, the stalled ones first. The others are
+    /// spared for [`OVERFLOW_TIMEOUT`], while the excess is at most the share of one client.
     #[inline]
     pub(super) fn limit_buffers(&mut self, cx: &mut ConnectionContext) {
         let ends_at = self.overflow_ends_at.take();
@@ -71,17 +73,23 @@ impl Connections {
     #[cold]
     fn relieve_buffers(&mut self, ends_at: Instant, cx: &mut ConnectionContext) {
         let share_bytes = cx.common.limits.buffers_per_client_bytes();
-        let mut holders = holders_of_memory(cx.common);
+        let mut holders = self.holders_of_memory(cx.common, |usage| usage.unsent_bytes);
+        holders.retain(|holder| holder.bytes > 0);
         while let excess_bytes @ 1.. = cx.common.buffers.excess_bytes() {
-            let Some(Holder { has_stalled, id, .. }) = holders.pop() else { return };
-            if !has_stalled && cx.now < ends_at && excess_bytes <= share_bytes {
+            let Some(Holder { has_stalled, bytes, id }) = holders.pop() else { return };
+
+            // The client of a script must get its chance to read a reply that is too large by itself.
+            let is_oversized = bytes > cx.common.buffers.most_unsent_bytes
+                && self.open[&id].pipeline.pushed_bytes() == 0;
+            let spared_bytes = if is_oversized { bytes } else { share_bytes };
+            if !has_stalled && cx.now < ends_at && excess_bytes <= spared_bytes {
                 self.overflow_ends_at = Some(ends_at);
                 return;
             }
 
             let reason = match has_stalled {
-                true => "it has stopped reading or sending, and the buffers exceed their budget",
-                false => "it has the largest buffers, and the buffers exceed their budget",
+                true => "it has stopped reading, and there is no memory for all unread replies",
+                false => "it has the most unread replies, and there is no memory for all of them",
             };
             self.evict(id, reason, cx);
         }
@@ -99,21 +107,26 @@ impl Connections {
             Ok(())
         });
     }
-}
 
-/// All connections, in the order in which they are closed for their memory.
-fn holders_of_memory(common: &Common) -> BinaryHeap<Holder> {
-    let budget = &common.buffers;
-    let shared_bytes = budget.shared_parts.bytes_by_connection();
+    /// All connections, in the order in which they are closed for the memory that `bytes_of` selects.
+    fn holders_of_memory(
+        &self,
+        common: &Common,
+        bytes_of: fn(BufferUsage) -> usize,
+    ) -> BinaryHeap<Holder> {
+        let budget = &common.buffers;
+        let shared_bytes = budget.shared_parts.bytes_by_connection();
 
-    let mut holders = BinaryHeap::new();
-    for (&id, client) in &common.clients {
-        let mut bytes = client.own_bytes + shared_bytes.get(&id).unwrap_or(&0);
-        // Closing the exempt client would free no budget. If it has stalled, that frees its place.
-        if budget.waitlist.exempt == Some(id) && !client.has_stalled {
-            bytes = bytes.saturating_sub(budget.exempt_bytes);
+        let mut holders = BinaryHeap::new();
+        for (&id, connection) in &self.open {
+            let has_stalled = connection.has_stalled();
+            let mut bytes = bytes_of(connection.usage()) + shared_bytes.get(&id).unwrap_or(&0);
+            // Closing the exempt client would free no budget. If it has stalled, that frees its place.
+            if budget.waitlist.exempt == Some(id) && !has_stalled {
+                bytes = bytes.saturating_sub(budget.exempt_bytes);
+            }
+            holders.push(Holder { has_stalled, bytes, id });
         }
-        holders.push(Holder { has_stalled: client.has_stalled, bytes, id });
+        holders
     }
-    holders
 }
