@@ -28,6 +28,7 @@ use super::encryption::Encryption;
 use super::sockets::{Readiness, Socket};
 use crate::protocol::Protocol;
 use crate::protocol::node_context::NodeContext;
+use crate::replica::group::requests::account::ALWAYS_BYTES;
 use crate::request::tracking::Note;
 use crate::server::frontend::context::ConnectionContext;
 use crate::server::frontend::pipeline::pipeline::{BUFFER_BYTES, Pipeline};
@@ -350,9 +351,9 @@ impl Connection {
     /// behind it, and an element would be popped for nobody. Such input may stay for ever, so it leaves
     /// half of the budget to others.
     fn looks_for_hang_up(&self, cx: &ConnectionContext) -> bool {
-        let has_room = || {
-            self.pipeline.is_closing || !self.takes_budget() || cx.common.buffers.spare_bytes() > 0
-        };
+        let is_small = || self.pipeline.waiting_bytes() < ALWAYS_BYTES;
+        let has_room =
+            || self.pipeline.is_closing || is_small() || cx.common.buffers.spare_bytes() > 0;
         self.pipeline.is_blocked() && has_room()
     }
 

@@ -118,12 +118,18 @@ impl Connection {
         if is_large_value { wanted_bytes + BUFFER_BYTES } else { wanted_bytes }
     }
 
-    /// The free bytes that the connection needs in order to claim this much more input. A large request
-    /// that claims again has no known end, so it leaves half of the budget to others.
+    /// Whether the arriving request is large, and has outgrown its claim. So it has no known end.
+    fn has_unknown_size(&self) -> bool {
+        let is_long_list =
+            || self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
+        self.memory.input_claim_bytes > ALWAYS_BYTES || (self.takes_budget() && is_long_list())
+    }
+
+    /// The free bytes that the connection needs in order to claim this much more input. A request of
+    /// unknown size leaves half of the budget to others.
     fn needed_for_input(&self, bytes: usize, cx: &ConnectionContext) -> usize {
         let needed_bytes = self.needed_for(bytes);
-        let packed_bytes = self.pipeline.buffered_bytes() - self.pipeline.waiting_bytes();
-        if needed_bytes == 0 || self.memory.input_claim_bytes + packed_bytes <= ALWAYS_BYTES {
+        if !self.has_unknown_size() {
             return needed_bytes;
         }
         needed_bytes.max(cx.common.buffers.total_bytes / 2 + bytes)
@@ -155,8 +161,12 @@ impl Connection {
         }
 
         let missing_bytes = self.memory.input_claim_bytes - input_bytes;
-        let spare_bytes = self.pipeline.room_bytes.saturating_sub(self.memory.usage.counted_bytes);
-        Some(BUFFER_BYTES.max(missing_bytes + spare_bytes.min(cx.common.buffers.spare_bytes())))
+        let mut spare_bytes =
+            self.pipeline.room_bytes.saturating_sub(self.memory.usage.counted_bytes);
+        if self.has_unknown_size() {
+            spare_bytes = spare_bytes.min(cx.common.buffers.spare_bytes());
+        }
+        Some(BUFFER_BYTES.max(missing_bytes + spare_bytes))
     }
 
     fn is_exempt_for_input(&self) -> bool {
