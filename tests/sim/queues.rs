@@ -231,12 +231,23 @@ impl World {
         ledger.unknown_pops -= usize::from(!is_push);
     }
 
+    fn has_worker_beside_jobs(&self) -> bool {
+        let mut pending = self.queues.workers.iter().filter_map(|worker| worker.pending);
+        pending.any(|Pending { queue, .. }| {
+            let Ledger { acknowledged, delivered, .. } = &self.queues.ledgers[&queue];
+            !acknowledged.is_subset(delivered)
+        })
+    }
+
     /// Empties the queues of a healthy cluster, and checks what became of each job.
     pub fn check_queues(&mut self) {
         self.feed_mixed_waiters();
         if self.plan.has_queues || self.plan.has_mixed_clients {
-            // The attempts from the time of the faults end by then.
+            // The attempts from the time of the faults end by then, unless a lost one uses up its grace.
             self.pass(5 * SECOND);
+            if self.has_worker_beside_jobs() {
+                self.pass(10 * SECOND);
+            }
             self.show_waiters_to_oracle();
         }
 
