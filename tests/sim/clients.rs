@@ -818,12 +818,13 @@ impl World {
     }
 
     /// Sends a request that must succeed, because all faults are healed. It is repeated, because
-    /// leadership may still change once or twice.
+    /// leadership may still change once or twice, and a node dials a shard that was down only twice a second.
     fn ask_once(&mut self, machine: usize, act: Act) {
         for _ in 0..10 {
             if self.is_answered(machine, act.clone()) {
                 return;
             }
+            self.pass(SECOND / 10);
         }
         panic!("n{} is healthy, but {act:?} fails:\n{}", machine + 1, self.states());
     }

@@ -86,7 +86,7 @@ fn a_retry_with_an_absolute_expiry_time_may_be_refused_while_the_clocks_are_untr
 #[cfg_attr(unoptimized, ignore = "slow without --profile sim")]
 fn a_shard_that_was_upgraded_alone_leaves_once_the_first_shard_is_upgraded() {
     let plan = World::new(2_001_799_519_723_117, false).plan;
-    assert_passes_with(&plan, 7, "upgrades finished for a move");
+    assert_passes_with(&plan, 11, "upgrades finished for a move");
 }
 
 /// The snapshot comes in tiny chunks, and each lost one costs a second.
