@@ -116,6 +116,7 @@ fn without_eviction_a_lowered_limit_refuses_writes_but_not_the_workers_of_a_queu
     let mut cluster = filled(EvictionPolicy::NoEviction);
     run_short(&mut cluster, id(1), MARGIN_BYTES / 4);
     assert_eq!(error(&cluster.call(id(1), 1, set("new", "v"))).0, ErrorKind::OutOfMemory);
+    assert!(!warnings(&mut cluster, id(1)).contains("% full"), "a higher limit wouldn't help");
     let moved = cluster.call(id(1), 1, call("lmove jobs taken left right"));
     assert!(matches!(moved, Reply::Answers(_)), "{moved:?}");
 

@@ -395,13 +395,15 @@ impl Group {
 
         let limit_bytes = self.core.capacity.limit_in_force_bytes();
         let eviction = self.core.capacity.limit.eviction;
+        // Another warning then names the cause. Raising the limit wouldn't help.
+        let is_lowered = limit_bytes < self.core.capacity.limit.bytes;
         let percent_of_limit = |bytes: u64| bytes.saturating_mul(100) / limit_bytes.max(1);
         let percent = percent_of_limit(self.core.fsm.used_bytes());
         // A cache that may evict any key is meant to be full.
         let may_refuse = eviction == EvictionPolicy::NoEviction || eviction.is_volatile();
         if may_refuse && let Some(limit_bytes) = volumes::binding_limit(&self.core.fsm) {
             warnings.push(warnings::weight_nearly_full(limit_bytes));
-        } else if may_refuse && percent >= MEMORY_WARNING_PERCENT {
+        } else if may_refuse && percent >= MEMORY_WARNING_PERCENT && !is_lowered {
             warnings.push(warnings::memory_nearly_full(percent));
         }
         let sessions_percent = percent_of_limit(self.core.fsm.sessions_bytes());
