@@ -127,6 +127,21 @@ fn no_job_is_popped_for_a_worker_after_client_kill_has_replied() {
 }
 
 #[test]
+fn no_job_is_popped_for_a_worker_by_a_push_right_after_client_kill() {
+    for_all_seeds(|node| {
+        let [mut worker, mut admin] = [(); _].map(|()| node.connect());
+        let id = node.ask(&mut worker, "CLIENT ID");
+        worker.send("BLPOP jobs 0");
+        node.settle();
+
+        admin.send(&format!("CLIENT KILL ID {}\r\nRPUSH jobs job", id.trim_start_matches(':')));
+        node.read_until(&mut admin, ":1\r\n:1\r\n");
+        node.settle();
+        assert_eq!(node.ask(&mut admin, "LLEN jobs"), ":1");
+    });
+}
+
+#[test]
 fn a_plain_pop_takes_no_job_that_is_pushed_after_client_kill_has_replied() {
     for_all_seeds(|node| {
         let [mut worker, mut admin, mut producer] = [(); _].map(|()| node.connect());
