@@ -34,7 +34,7 @@ pub(crate) struct Exposure {
 
 impl Exposure {
     /// Returns the addresses at which other machines need neither a password nor a certificate. `users`
-    /// are those of the front end, which include the node's own password.
+    /// are the front end's users, which admit the node's own password.
     pub fn open_addresses(&self, users: &Users) -> impl Iterator<Item = &SocketAddr> {
         // A client's certificate takes the place of a login, at the peer port too.
         let is_guarded = self.has_client_ca || users.demanded_password().is_some();

@@ -34,7 +34,7 @@ pub struct Counts {
     pub notified: Classes,
     /// The counts about CLIENT TRACKING.
     pub tracked: Tracked,
-    /// The memory limit and eviction policy that are in force.
+    /// The memory limit and the eviction policy of the settings.
     pub memory: MemoryLimit,
     /// The numbers of stored scripts, functions and libraries.
     pub scripts: ScriptCounts,

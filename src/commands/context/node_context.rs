@@ -130,7 +130,7 @@ pub trait NodeContext {
         None
     }
 
-    /// The same in seconds.
+    /// The node's wall clock in seconds since 1970, if it has one.
     fn wall_time_s(&self) -> Option<u64> {
         self.wall_time_ms().map(|ms| ms / 1000)
     }

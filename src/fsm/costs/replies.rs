@@ -470,9 +470,7 @@ impl ReplyForecast<'_> {
     /// Executes a read, and returns the size of its reply; `None` if there are too few rows for that.
     fn try_read(&mut self, call: &Call) -> Option<usize> {
         let rows = self.rows.as_deref_mut()?;
-        let batch = Batch::of(Command::Call(call.clone()));
-        let reply = self.fsm?.view(0).try_query(&batch, 0, rows).ok()?;
-        Some(reply.size_bytes())
+        Some(try_call(self.fsm?, call.clone(), rows)?.size_bytes())
     }
 
     /// The size of the reply to a call that writes, as of the state. Trying it would copy rows, so
@@ -496,10 +494,7 @@ impl ReplyForecast<'_> {
     /// The size of the entries that `query` counts, but at most of `limit`. The newest stand for all of
     /// them. Returns `None` if they are too large to be tried, or if the group is missing.
     fn undelivered_bytes(&self, key: &Key, query: Call, limit: usize) -> Option<usize> {
-        let try_query = |call| {
-            let batch = Batch::of(Command::Call(call));
-            self.fsm?.view(0).try_query(&batch, 0, &mut { SAMPLE_ROWS }).ok()
-        };
+        let try_query = |call| try_call(self.fsm?, call, &mut { SAMPLE_ROWS });
         let Reply::Answers(answers) = try_query(query)? else { return None };
         let count = match answers[..] {
             [Answer::Value(Value::Integer(0))] => return Some(0),
@@ -513,6 +508,11 @@ impl ReplyForecast<'_> {
         let sample = try_query(Call::parse(key.db, &args).ok()?)?;
         Some(sample.size_bytes() / sampled * count)
     }
+}
+
+/// Executes a read, and takes its work from `rows`. Returns `None` if there are too few rows.
+fn try_call(fsm: &Fsm, call: Call, rows: &mut usize) -> Option<Reply> {
+    fsm.view(0).try_query(&Batch::of(Command::Call(call)), 0, rows).ok()
 }
 
 /// The size of `count` keys, given the size of the first [`MAX_LISTED_KEYS`] of them.

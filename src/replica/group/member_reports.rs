@@ -140,7 +140,7 @@ pub struct MemberRecord {
 }
 
 impl MemberRecord {
-    /// The problems that the member sees, also those of other members.
+    /// The problems that the member sees, including problems of other members.
     pub fn problems(&self) -> &[Problem] {
         self.problems.as_ref().map_or(&[], |problems| &problems.value)
     }

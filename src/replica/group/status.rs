@@ -396,7 +396,7 @@ impl Group {
         let limit_bytes = self.core.capacity.limit_in_force_bytes();
         let eviction = self.core.capacity.limit.eviction;
         // Another warning then names the cause. Raising the limit wouldn't help.
-        let is_lowered = limit_bytes < self.core.capacity.limit.bytes;
+        let is_lowered = self.core.capacity.is_limit_lowered();
         let percent_of_limit = |bytes: u64| bytes.saturating_mul(100) / limit_bytes.max(1);
         let percent = percent_of_limit(self.core.fsm.used_bytes());
         // A cache that may evict any key is meant to be full.

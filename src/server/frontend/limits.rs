@@ -13,7 +13,7 @@ use crate::util::format::Format;
 pub struct ClientLimits {
     /// The maximum sizes of requests and replies.
     pub protocol: protocol::Limits,
-    /// Number of threads that read and write the sockets, including that of the event loop.
+    /// Number of threads that read and write the sockets, including the event loop's thread.
     pub io_threads: usize,
     /// The number of sockets from which these threads share them. For fewer, waking a thread takes
     /// longer than the system calls.

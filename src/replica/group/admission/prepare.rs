@@ -149,7 +149,7 @@ impl Group {
         let awaits_relief = verdict == MemoryDecision::WaitForRelief;
         if !awaits_relief && (!is_full || argument_bytes(batch_in(pending)) > 0) {
             let enforced = enforce(core, now, pending, verdict, cost);
-            // A retry must not take this cost for that of the script.
+            // A retry must not take this cost for the script's true cost.
             pending.cost = None;
             enforced?;
         }

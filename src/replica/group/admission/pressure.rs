@@ -3,7 +3,7 @@
 
 use crate::fsm::costs::forecast::{Cost, Reserve};
 use crate::replica::group::capacity::pressure::{DataSet, Passing, ProcessMemory};
-use crate::replica::group::capacity::settings::{explain_too_small, with_tolerance};
+use crate::replica::group::capacity::settings::explain_much_too_small;
 use crate::replica::group::core::Core;
 use crate::replica::group::group::Group;
 use crate::replica::group::time::log_clock::Now;
@@ -50,10 +50,9 @@ impl Group {
 /// Whether this node leads, on a machine that is large enough. A smaller machine must evict no key.
 fn may_lower_limit(core: &Core) -> bool {
     let Core { fsm, capacity, config, .. } = core;
-    let machine_bytes = with_tolerance(config.machine_limit_bytes);
     core.leads
         && core.is_current()
-        && explain_too_small(fsm, capacity, &config.name, machine_bytes).is_none()
+        && explain_much_too_small(fsm, capacity, &config.name, config.machine_limit_bytes).is_none()
 }
 
 /// Whether a write adds data, and is neither needed to drain a queue nor to open a session.

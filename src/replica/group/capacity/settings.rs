@@ -186,7 +186,7 @@ pub fn with_tolerance(machine_bytes: u64) -> u64 {
 }
 
 /// Says what to do if a machine is too small for the data set even with the tolerance.
-fn explain_much_too_small(
+pub fn explain_much_too_small(
     fsm: &Fsm,
     capacity: &Capacity,
     name: &str,

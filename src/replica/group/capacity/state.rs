@@ -79,10 +79,15 @@ impl Capacity {
         self.limit.bytes.min(self.pressure.limit_bytes)
     }
 
+    /// Whether the pressure keeps the limit below its setting.
+    pub fn is_limit_lowered(&self) -> bool {
+        self.pressure.limit_bytes < self.limit.bytes
+    }
+
     /// Warns if memory is short, and names the limit if it is lowered for that.
     pub fn pressure_warning(&self) -> Option<Warning> {
         let limit_bytes = self.limit_in_force_bytes();
-        let effect = if limit_bytes < self.limit.bytes {
+        let effect = if self.is_limit_lowered() {
             format!(", so it has lowered its limit to {limit_bytes} bytes")
         } else if self.pressure.stays_low() {
             String::new()

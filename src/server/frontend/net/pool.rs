@@ -2,7 +2,7 @@
 //!
 //! The event loop grants each connection a [`Transfer`], and divides the connections among the threads.
 //! It takes a share itself, and then waits until it has all connections back. A thread only calls the
-//! socket and TLS. It decodes nothing, and sees no state but that of its connections. So requests run
+//! socket and TLS. It decodes nothing, and sees only the state of its connections. So requests run
 //! in the same order with any number of threads.
 
 use std::sync::mpsc::{Receiver, Sender, channel};

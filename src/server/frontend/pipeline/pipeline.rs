@@ -536,6 +536,11 @@ impl Pipeline {
         self.codec.as_ref().map_or(0, |(_, codec)| codec.announced_bytes())
     }
 
+    /// Whether the arriving request has so many arguments that they are packed as they arrive.
+    pub fn has_long_list(&self) -> bool {
+        self.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list())
+    }
+
     /// Bytes of all requests and replies that the pipeline holds.
     pub fn buffered_bytes(&self) -> usize {
         self.waiting_bytes() + self.codec.as_ref().map_or(0, |(_, codec)| codec.buffered_bytes())

@@ -44,7 +44,7 @@ impl NamedClients {
     }
 }
 
-/// Describes those of these clients that have a name.
+/// Describes each of these clients that has a name.
 pub fn describe<'a>(
     clients: impl Iterator<Item = (&'a u64, &'a Client)>,
     users: &Users,

@@ -120,9 +120,8 @@ impl Connection {
 
     /// Whether the arriving request is large, and has outgrown its claim. So it has no known end.
     fn has_unknown_size(&self) -> bool {
-        let is_long_list =
-            || self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
-        self.memory.input_claim_bytes > ALWAYS_BYTES || (self.takes_budget() && is_long_list())
+        self.memory.input_claim_bytes > ALWAYS_BYTES
+            || (self.takes_budget() && self.pipeline.has_long_list())
     }
 
     /// The free bytes that the connection needs in order to claim this much more input. A request of

@@ -39,7 +39,7 @@ pub enum Transfer {
     Received(Received),
     /// The replies are to be encrypted and written.
     Send,
-    /// The error is that of TLS.
+    /// The write has run, unless encrypting the replies has failed.
     Sent(io::Result<Sent>),
 }
 
@@ -166,8 +166,8 @@ impl Connection {
             input.reserve((missing + BUFFER_BYTES).max(input.len() / 2));
         }
 
-        let is_long_list = input.len() >= BUFFER_BYTES
-            && self.pipeline.codec.as_ref().is_some_and(|(_, codec)| codec.has_long_list());
+        let input = &self.pipeline.input;
+        let is_long_list = input.len() >= BUFFER_BYTES && self.pipeline.has_long_list();
         let chunk_bytes = if is_long_list { PACKING_CHUNK_BYTES } else { READ_CHUNK_BYTES };
         Some((input.capacity() - input.len()).min(chunk_bytes).min(most_bytes))
     }

@@ -9,7 +9,7 @@ use crate::server::frontend::net::pool::{SocketPool, Task};
 use crate::server::frontend::pipeline::pipeline::BUFFER_BYTES;
 
 impl Connections {
-    /// Reads the sockets of the deferred connections, and then those of the `woken` ones. Large reads
+    /// Reads the sockets of the deferred connections first, and of the `woken` connections next. Large reads
     /// are granted only as far as the budget of work goes.
     pub(super) fn read_in_pool(
         &mut self,
